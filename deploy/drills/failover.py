@@ -41,7 +41,7 @@ class Fleet:
     async def start_server(self, port: int) -> None:
         files = "--tokens=tokens --tls-certificate=server.pem --tls-key=server.key"
         files += " --node-credentials=password --store-credentials=password"
-        store = f"--store=redis://127.0.0.1:{self.store}"
+        store = f"--store=redis://127.0.0.1:{self.store}?trust_settings=yes"
         self.servers[port] = await self.rig.server(port, self.nodes, store, *files.split())
         await self.direct(port).expect(200, "GET /readyz")
 

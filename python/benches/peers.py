@@ -53,7 +53,7 @@ def updates(url: str) -> None:
         pipeline.multi()
         pipeline.set("theirs", count + 1)
 
-    with redfence.local(nodes=url, store=url) as rf, redis.Redis.from_url(url) as peer:
+    with redfence.local(nodes=url, store=f"{url}?trust_settings=yes") as rf, redis.Redis.from_url(url) as peer:
         compare(
             "update; WATCH loop",
             lambda: rf.memory.update("ours", lambda count: (count or 0) + 1),

@@ -55,7 +55,7 @@ def main() -> None:
             "update with lock=True": partial(on_redfence, rf.url, True),
         }
         compare("On disk", on_disk, 3, partial(next, names))
-    with redis_server() as url, redfence.local(nodes=url, store=url) as rf:
+    with redis_server() as url, redfence.local(nodes=url, store=f"{url}?trust_settings=yes") as rf:
         in_redis = {
             "WATCH loop": partial(on_watch, url),
             "redis-py's Lock": partial(on_redis_lock, url),

@@ -22,7 +22,7 @@ os.environ["REDFENCE_CONFIG"] = str(Path(__file__).with_name("config.toml"))
 def nodes() -> Iterator[str]:
     """Three independent Redis servers, as `--nodes` wants them."""
     with ExitStack() as servers:
-        urls = ",".join(Node(servers).url for _ in range(3))
+        urls = ",".join(Node(servers, "appendonly no").url for _ in range(3))
         subprocess.run([redfence.server.binary(), "init", "--nodes", urls], check=True)
         yield urls
 

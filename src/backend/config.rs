@@ -37,6 +37,8 @@ pub(crate) struct BackendConfig {
     /// The longest quarantine, as set by `LockBuilder::max_rejoin_wait`.
     pub(crate) cap: Ttl,
     pub(crate) upgrade_nodes: bool,
+    /// As `trust_settings=yes` in the URL of every Redis node.
+    pub(crate) trusts_settings: bool,
     pub(crate) allow_weak_quorum: bool,
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
@@ -63,6 +65,7 @@ impl Default for BackendConfig {
             start: Start::UnlessLost,
             cap: DEFAULT_CAP,
             upgrade_nodes: true,
+            trusts_settings: false,
             allow_weak_quorum: false,
             connector: None,
             recorder: None,

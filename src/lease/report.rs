@@ -79,6 +79,15 @@ pub enum NodeError {
     /// The node's token counter has reached its maximum, 2^53 - 1.
     #[error("fencing tokens exhausted: {0}")]
     Exhausted(String),
+    /// The server may evict lock keys, so it grants nothing. It still extends and releases.
+    #[error(
+        "it may evict locks, so it grants none: it has a maxmemory, and maxmemory-policy is {0}; set that to \
+         noeviction, or accept the risk with trust_settings=yes in its URL"
+    )]
+    Evicts(
+        /// The eviction policy.
+        String,
+    ),
     /// The node returned any other error.
     #[error("error: {0}")]
     Other(String),
@@ -104,7 +113,9 @@ impl NodeError {
             Self::Authentication(_) => "authentication",
             Self::Tls(_) => "tls",
             Self::ClusterShard(_) => "cluster_shard",
-            Self::Unsupported(_) | Self::NewerFormat(_) | Self::OlderFormat(_) => "unsupported",
+            Self::Unsupported(_) | Self::NewerFormat(_) | Self::OlderFormat(_) | Self::Evicts(_) => {
+                "unsupported"
+            }
             Self::Replica(_) => "replica",
             Self::NotALock(_) => "not_a_lock",
             Self::Damaged(_) => "damaged",

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use super::inspection::{Server, Topology};
 use crate::proto::Drift;
 use crate::proto::connection::replication::Wait;
+use crate::proto::connection::settings::Memory;
 
 /// The target of the warnings, by which a log filter can turn the checks off.
-const TARGET: &str = "redfence::risk";
+pub(crate) const TARGET: &str = "redfence::risk";
 
 /// The lag at which a replica is reported. A healthy one acknowledges every second.
 const MAX_LAG_SECONDS: u64 = 10;
@@ -132,11 +133,11 @@ impl RedisSettings {
 
     fn eviction(&self) -> Option<Risk> {
         let (policy, limit) = (self.eviction_policy()?, self.number("maxmemory")?);
-        (limit > 0 && policy != "noeviction").then(|| Risk {
+        Memory { limit, policy }.evicts_locks().then(|| Risk {
             check: "eviction",
             is_problem: true,
             what: format!("may evict locks: maxmemory-policy is {policy}"),
-            why: "a lock key that is evicted lets a second holder in (see docs/limitations.md)",
+            why: "an evicted lock key would let a second holder in, so the node grants nothing without trust_settings=yes (R33)",
             next: "set maxmemory-policy noeviction, with CONFIG SET or in the provider's console",
         })
     }

@@ -302,6 +302,13 @@ impl LockBuilder {
         self
     }
 
+    /// For the demos: as `trust_settings=yes` in the URL of every Redis node.
+    #[doc(hidden)]
+    pub fn trust_settings(mut self) -> Self {
+        self.backend.trusts_settings = true;
+        self
+    }
+
     /// The longest quarantine after a majority of the nodes has restarted: 100 ms to 24 h. Default: 30 s.
     ///
     /// New locks are refused for this long or for the longest TTL granted, whichever is less. That protects

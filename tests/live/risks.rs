@@ -1,6 +1,6 @@
 //! The log warns of nodes that void a guarantee, and is silent about healthy ones.
 
-use redfence::{DistributedLock, Mode};
+use redfence::{AcquireError, DistributedLock, Mode};
 
 use crate::live::clock::TestClock;
 use crate::live::setup::{LONG_TTL, builder, diskless, locks, trust_restarts, wait_for_all_nodes, warm_up};
@@ -16,11 +16,6 @@ async fn check_again(locks: &DistributedLock, clock: &TestClock) {
 #[live]
 async fn each_risk_is_logged_once_per_node() {
     let nodes = Cluster::start(3);
-    let enable_eviction = |node: usize| {
-        nodes[node].ask::<()>(&["CONFIG", "SET", "maxmemory", "1gb"]);
-        nodes[node].ask::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
-    };
-    enable_eviction(0);
     nodes[0].ask::<()>(&["CONFIG", "SET", "appendonly", "no"]);
     nodes[1].ask::<()>(&["CONFIG", "SET", "appendfsync", "everysec"]);
     let _replica =
@@ -29,18 +24,38 @@ async fn each_risk_is_logged_once_per_node() {
     trust_restarts(&nodes).await;
 
     let ((lines, _log_guard), clock) = (log::listen(), TestClock::start());
-    let checks = ["eviction", "replicas", "trusted-restarts", "clock-rate"];
+    let checks = ["replicas", "trusted-restarts", "clock-rate"];
     let warning_counts = || checks.map(|check| lines.of(&format!("check={check:?}")));
     let locks = builder(nodes.urls()).clock(clock.clone()).build().expect("a lock");
     warm_up(&locks).await;
-    assert_eq!((warning_counts(), lines.warnings()), ([1, 1, 2, 0], 4), "{lines:?}");
-    enable_eviction(2);
+    assert_eq!((warning_counts(), lines.warnings()), ([1, 2, 0], 3), "{lines:?}");
     for _ in 0..2 {
         check_again(&locks, &clock).await;
-        assert_eq!(warning_counts(), [2, 1, 2, 3], "{lines:?}");
+        assert_eq!(warning_counts(), [1, 2, 3], "{lines:?}");
     }
     warm_up(&builder(nodes.urls()).mode(Mode::Classic).build().expect("a lock")).await;
-    assert_eq!(warning_counts(), [4, 2, 2, 3], "{lines:?}");
+    assert_eq!(warning_counts(), [2, 2, 3], "{lines:?}");
+}
+
+#[live]
+async fn evicting_nodes_grant_nothing_until_they_are_corrected() {
+    for mode in [Mode::Fenced, Mode::Classic] {
+        let nodes =
+            Cluster::with(3, &Options::new().maxmemory_policy("volatile-lru").config("maxmemory", "1gb"));
+        let clock = TestClock::start();
+        let locks = builder(nodes.urls()).mode(mode).clock(clock.clone()).build().expect("a lock");
+        let refused = locks.acquire_timeout("lock", SHORT_DEADLINE).await.expect_err("every node evicts");
+        assert!(matches!(refused, AcquireError::Unusable { .. }), "{refused}");
+        assert!(refused.to_string().contains("noeviction"), "{refused}");
+        assert!(locks.drain(SHORT_DEADLINE).await && !nodes.exists_anywhere("lock"));
+
+        let trusted = nodes.iter().map(|node| format!("{}?trust_settings=yes", node.url()));
+        warm_up(&builder(trusted).mode(mode).build().expect("a lock")).await;
+
+        nodes.each(|node| node.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]));
+        clock.skip(LONG_TTL);
+        warm_up(&locks).await;
+    }
 }
 
 #[live]

@@ -1,11 +1,13 @@
 //! Failovers, rotated credentials and lost data.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt;
 use redfence::credentials::CredentialsFile;
-use redfence::memory::{Read, SqliteStore, Store, StoreError, StoreOptions, StoreUrl};
+use redfence::memory::{
+    Expiry, Put, Read, SqliteStore, Store, StoreError, StoreOptions, StoreUrl, new_operation,
+};
 
 use crate::case::{StoreResult, applied, read, set, value_at, write};
 use crate::fixture::{Fixture, PREFIX, StoreKind};
@@ -204,13 +206,35 @@ async fn unsafe_settings_are_reported(_: StoreKind) {
     let store = open(&server.url()).await;
     assert_eq!(findings(&*store).await, [""; 0]);
     for (name, value, expected) in [
-        ("appendfsync", "everysec", &["store-fsync"][..]),
+        ("no-appendfsync-on-rewrite", "yes", &["store-fsync"][..]),
+        ("no-appendfsync-on-rewrite", "no", &[]),
+        ("appendfsync", "everysec", &["store-fsync"]),
         ("appendonly", "no", &["store-no-aof"]),
-        ("maxmemory-policy", "allkeys-lru", &["store-no-aof", "store-eviction"]),
+        ("maxmemory-policy", "allkeys-lru", &["store-no-aof"]),
+        ("maxmemory", "1gb", &["store-no-aof", "store-eviction"]),
     ] {
         server.ask::<()>(&["CONFIG", "SET", name, value]);
         assert_eq!(findings(&*store).await, expected);
     }
+}
+
+#[live(multi_thread, on = [StoreKind::Redis])]
+async fn a_server_that_forgets_is_only_read_until_it_is_corrected(_: StoreKind) {
+    let server = Options::new().append_fsync("everysec").start();
+    let trusting = open(&format!("{}?trust_settings=yes", server.url())).await;
+    let expired = Put::set("expired", b"x").expiry(Expiry::At(UNIX_EPOCH + Duration::from_secs(1)));
+    trusting.commit(&[Put::set("k", b"old"), expired], new_operation()).await.expect("it is trusted");
+
+    let store = open(&server.url()).await;
+    let refused = store.write("k", set(b"new", 1)).await.expect_err("it could be lost");
+    assert!(refused.with_causes().contains("appendfsync always") && !refused.is_retryable(), "{refused:?}");
+    store.ready().await.expect_err("it accepts no writes");
+    assert_eq!(read(&*store, "k").await, value_at(b"old", 1));
+    assert!(matches!(read(&*store, "expired").await, Read::Missing { .. }));
+    assert_eq!(redfence::memory::dump::export(&*store, "", Vec::new(), drop).await.expect("a dump"), 1);
+
+    server.ask::<()>(&["CONFIG", "SET", "appendfsync", "always"]);
+    store.write("k", set(b"new", 2)).await.expect("it has recovered");
 }
 
 #[live(multi_thread, on = [StoreKind::Redis])]

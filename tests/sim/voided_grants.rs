@@ -162,3 +162,23 @@ fn an_extension_does_not_count_one_server_twice() {
         assert!(!extended, "after {steps} steps: {}", harness.world.tail());
     }
 }
+
+#[test]
+fn an_evicting_node_grants_nothing_but_extends_and_releases() {
+    let (mut harness, client) = on_a_bare_quorum();
+    let held =
+        harness.call(&client, async |caller| caller.locks.lock("held").ttl(SECOND * 2).await.expect("free"));
+    let try_job = |harness: &mut Harness| {
+        harness.run_for(SECOND * 6);
+        harness.call(&client, async |caller| caller.locks.try_acquire(JOB).await.map(drop))
+    };
+    harness.world.set_evicting(&[X]);
+    let refused = try_job(&mut harness).expect_err("X is needed for a quorum");
+    assert!(refused.to_string().contains("volatile-lru"), "{refused}");
+    assert!(held.is_held());
+    harness.call(&client, async |_| held.release().await);
+    assert_eq!([JOB, "held"].map(|name| harness.world.key(X, name)), [None; 2]);
+    harness.world.set_evicting(&[]);
+    try_job(&mut harness).expect("the client has recovered");
+    harness.assert_safe();
+}

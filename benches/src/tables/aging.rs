@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::memory::recipes::TaskQueue;
-use redfence::memory::{Change, Expiry, Put, SharedMemory, Store, StoreUrl, new_operation, removed_keys};
+use redfence::memory::{
+    Change, Expiry, Put, SharedMemory, Store, StoreOptions, StoreUrl, new_operation, removed_keys,
+};
 
 use super::recipes::StoreKind;
 use crate::cost::median_of;
@@ -80,7 +82,13 @@ async fn compare(kind: StoreKind, rounds: usize, orders: usize) {
 impl Deployment {
     async fn aged(kind: StoreKind, orders: usize) -> Self {
         let server = Server::start(kind);
-        let store = server.url().parse::<StoreUrl>().expect("a URL").open("memory:").await.expect("a store");
+        let store = server
+            .url()
+            .parse::<StoreUrl>()
+            .expect("a URL")
+            .open_with("memory:", &StoreOptions::default().trust_settings())
+            .await
+            .expect("a store");
         let nodes = Cluster::with(3, &Options::new().append_only(false));
         let locks = DistributedLock::builder().nodes(nodes.urls()).build().expect("a lock");
         let tasks = TaskQueue::new(SharedMemory::shared(store.clone()), "orders");

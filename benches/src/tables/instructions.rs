@@ -31,7 +31,9 @@ async fn updates() {
     println!("\nThousand instructions of the store per update:\n");
     println!("| update | first {UPDATES} | full history |\n|---|---|---|");
     let (server, node) = (ProfiledServer::start(), Options::new().append_only(false).start());
-    let store = RedisStore::open_within(&server.url(), "memory:", TIMEOUT).await.expect("a store");
+    let store = RedisStore::open_within(&format!("{}?trust_settings=yes", server.url()), "memory:", TIMEOUT)
+        .await
+        .expect("a store");
     let memory = SharedMemory::new(store.clone()).with_locks(locks(node.url()));
     let work = |_| async { Ok::<_, Infallible>(b"value".to_vec()) };
     memory.update("warm-up", Strategy::Locked, work).await.expect("an update");

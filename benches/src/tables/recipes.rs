@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redfence::memory::recipes::{Budget, TaskQueue};
-use redfence::memory::{Put, Query, RESERVED, SharedMemory, StoreUrl, new_operation};
+use redfence::memory::{Put, Query, RESERVED, SharedMemory, StoreOptions, StoreUrl, new_operation};
 
 use super::bulk::{self, TEMPLATE};
 use crate::support::{Options, PostgresServer, Proxy, Stopwatch};
@@ -64,7 +64,13 @@ async fn start(kind: StoreKind) -> (SharedMemory, Loader) {
 }
 
 async fn open(url: &str) -> SharedMemory {
-    SharedMemory::shared(url.parse::<StoreUrl>().expect("a URL").open("memory:").await.expect("a store"))
+    SharedMemory::shared(
+        url.parse::<StoreUrl>()
+            .expect("a URL")
+            .open_with("memory:", &StoreOptions::default().trust_settings())
+            .await
+            .expect("a store"),
+    )
 }
 
 async fn requests() {

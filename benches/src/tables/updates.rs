@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redfence::DistributedLock;
-use redfence::memory::{SharedMemory, StoreUrl, Strategy};
+use redfence::memory::{SharedMemory, StoreOptions, StoreUrl, Strategy};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
@@ -37,7 +37,12 @@ impl Client {
             Self::Plain(locks, client.get_multiplexed_async_connection().await.expect("a connection"))
         };
         let memory = async |strategy| {
-            let store = store.parse::<StoreUrl>().expect("a URL").open("memory:").await.expect("a store");
+            let store = store
+                .parse::<StoreUrl>()
+                .expect("a URL")
+                .open_with("memory:", &StoreOptions::default().trust_settings())
+                .await
+                .expect("a store");
             let locks = DistributedLock::builder().nodes(nodes).ttl(TTL).build().expect("a lock");
             Self::Memory(SharedMemory::shared(store).with_locks(locks), strategy)
         };

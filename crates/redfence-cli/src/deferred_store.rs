@@ -77,6 +77,11 @@ impl DeferredStore {
         })
     }
 
+    #[cfg(feature = "serve")]
+    pub(crate) const fn url(&self) -> &StoreUrl {
+        &self.url
+    }
+
     /// Makes one attempt to open the store.
     pub(crate) async fn open(&self) -> Result<(), StoreError> {
         let opened = crate::store::open(self.server.as_ref(), &self.url, &self.redis_prefix, &self.options)

@@ -8,9 +8,10 @@ import re
 log = logging.getLogger("redfence")
 
 _MIGRATION = re.compile(r" WARN (?:redfence::memory::upgrade: |.*::handshake: (?=converted the node record))(.+)")
+_SETTING = re.compile(r" (?:WARN|ERROR) .*?redfence::(?:risk|memory::health): (.+)")
 
 
-def log_migrations(server_log: str) -> None:
-    """Repeats the server's warnings about a migration of the store or of a lock node, which cannot be undone."""
-    for message in _MIGRATION.findall(server_log):
+def repeat_warnings(server_log: str) -> None:
+    """Repeats those about a migration, which cannot be undone, and about settings of the store or of a lock node."""
+    for message in [*_MIGRATION.findall(server_log), *dict.fromkeys(_SETTING.findall(server_log))]:
         log.warning("%s", message)

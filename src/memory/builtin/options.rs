@@ -21,6 +21,7 @@ pub struct StoreOptions {
     pub(in crate::memory) pool_size: Option<usize>,
     pub(in crate::memory) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(in crate::memory) existing_only: bool,
+    pub(in crate::memory) trusts_settings: bool,
     requires_upgrade: bool,
     pub(in crate::memory) tls: Tls,
 }
@@ -30,6 +31,12 @@ impl StoreOptions {
     /// PostgreSQL and SQLite. Large commits get more time in proportion to their size.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
+    }
+
+    /// For the demos: as `trust_settings=yes` in the URL of a Redis server.
+    #[doc(hidden)]
+    pub fn trust_settings(self) -> Self {
+        Self { trusts_settings: true, ..self }
     }
 
     /// The maximum number of pooled PostgreSQL connections. Default: the URL's `pool_size`, or 10.

@@ -22,6 +22,8 @@ pub(crate) struct Target {
     /// The credentials for the Sentinels, if the URL has separate ones.
     pub(super) sentinel_login: Option<RedisConnectionInfo>,
     pub(crate) wait: Wait,
+    /// Whether the server is used even with settings under which it forgets data (`R33`).
+    pub(crate) trusts_settings: bool,
 }
 
 impl Target {
@@ -55,25 +57,28 @@ impl Target {
         }
         let mut options = options(query);
         let wait = options.remove("wait").map_or(Ok(Wait::All), |text| wait(&text))?;
+        let trusts_settings = trusts_settings(&mut options)?;
         let sentinel_login =
             if topology == Topology::Sentinel { sentinel_login(&mut options)? } else { None };
         if !options.is_empty() {
             return Err(
-                "unknown option: use wait, and for Sentinel also sentinel_username and sentinel_password"
+                "unknown option: use wait or trust_settings, and for Sentinel also sentinel_username and sentinel_password"
                     .into(),
             );
         }
-        Ok(Self { topology, seeds, service: service.to_owned(), sentinel_login, wait })
+        Ok(Self { topology, seeds, service: service.to_owned(), sentinel_login, wait, trusts_settings })
     }
 
     fn standalone(url: &str) -> Result<Self, String> {
         let target = Self::of(&redis_url(url)?)?;
         let query = url.split('#').next().and_then(|url| url.split_once('?')).map_or("", |(_, query)| query);
-        match options(query).get("wait").map_or(Ok(Wait::Replicas(0)), |text| wait(text))? {
+        let mut options = options(query);
+        let trusts_settings = trusts_settings(&mut options)?;
+        match options.get("wait").map_or(Ok(Wait::Replicas(0)), |text| wait(text))? {
             Wait::All => {
                 Err("wait=all needs a Sentinel or Cluster URL; give a number of replicas".to_owned())
             }
-            wait => Ok(Self { wait, ..target }),
+            wait => Ok(Self { wait, trusts_settings, ..target }),
         }
     }
 
@@ -86,7 +91,14 @@ impl Target {
             );
         }
         let (seeds, wait) = (vec![info.clone()], Wait::Replicas(0));
-        Ok(Self { topology: Topology::Standalone, seeds, service: String::new(), sentinel_login: None, wait })
+        Ok(Self {
+            topology: Topology::Standalone,
+            seeds,
+            service: String::new(),
+            sentinel_login: None,
+            wait,
+            trusts_settings: false,
+        })
     }
 
     /// The first address, with the settings for the primary.
@@ -163,6 +175,14 @@ fn wait(text: &str) -> Result<Wait, String> {
     }
 }
 
+fn trusts_settings(options: &mut BTreeMap<String, String>) -> Result<bool, String> {
+    match options.remove("trust_settings").as_deref() {
+        Some("yes") => Ok(true),
+        Some("no") | None => Ok(false),
+        Some(_) => Err("trust_settings must be yes or no".to_owned()),
+    }
+}
+
 fn sentinel_login(options: &mut BTreeMap<String, String>) -> Result<Option<RedisConnectionInfo>, String> {
     let login = |password| RedisConnectionInfo::default().set_password(password);
     match (options.remove("sentinel_username"), options.remove("sentinel_password")) {
@@ -210,6 +230,7 @@ mod tests {
             ("redis+sentinel://:sec/secret@a/m", "percent-encoded"),
             ("redis+cluster://a/secret", "database 0"),
             ("redis+cluster://a?wait=secret", "wait must be"),
+            ("redis://a?trust_settings=secret", "must be yes or no"),
             ("redis+cluster://a#secret", "fragment"),
             ("redis+cluster://a,,b", ""),
             ("redis+cluster://u:secret", ""),

@@ -161,6 +161,9 @@ fn split_notifications(bytes: &[u8]) -> (Vec<u8>, Vec<u8>) {
 /// For each node: an error that replaces the reply to its next grant.
 pub(super) type GrantErrors = Arc<Mutex<BTreeMap<Host, &'static str>>>;
 
+/// The nodes whose handshakes report a memory limit and an evicting policy.
+pub(super) type Evicting = Arc<Mutex<Vec<Host>>>;
+
 /// The state that all captured connections of one node share.
 #[derive(Clone)]
 pub(super) struct CaptureContext {
@@ -171,6 +174,7 @@ pub(super) struct CaptureContext {
     pub(super) notification_fault: NotificationSwitch,
     pub(super) joiner: LastJoiner,
     pub(super) grant_errors: GrantErrors,
+    pub(super) evicting: Evicting,
 }
 
 /// The node's end of a connection, with its traffic logged.
@@ -273,6 +277,17 @@ impl<S> CapturedStream<S> {
         Some([format!("-{error}\r\n").as_bytes(), &replies[Frame::parse(replies)?.1..]].concat())
     }
 
+    /// Adds the settings of an evicting server to each handshake among these replies. The embedded node has none.
+    fn inject_eviction(&self, replies: &[u8]) -> Option<Vec<u8>> {
+        const SETTINGS: &str = "maxmemory:1 maxmemory_policy:volatile-lru";
+        if !self.context.evicting.lock().unwrap_or_else(PoisonError::into_inner).contains(&self.context.node)
+        {
+            return None;
+        }
+        let with_settings = format!(":0\r\n${}\r\n{SETTINGS}\r\n", SETTINGS.len());
+        Some(str::from_utf8(replies).ok()?.replace(":0\r\n$0\r\n\r\n", &with_settings).into_bytes())
+    }
+
     fn log_replies(&mut self, bytes: &[u8]) {
         for frame in self.reply_frames.feed(bytes) {
             if matches!(frame, Frame::Push(_)) {
@@ -325,7 +340,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CapturedStream<S> {
         {
             this.mark_unexecuted(buf);
         }
-        if let Some(bytes) = this.inject_grant_error(buf) {
+        if let Some(bytes) = this.inject_grant_error(buf).or_else(|| this.inject_eviction(buf)) {
             let written = Pin::new(&mut this.stream).poll_write(cx, &bytes)?;
             assert_eq!(written, Poll::Ready(bytes.len()), "the stream has room for the error");
             this.log_replies(buf);

@@ -34,7 +34,7 @@ use redfence_testing::resp::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::{TcpListener, TcpStream};
 
-use capture::{CaptureContext, CapturedStream, GrantErrors, NotificationFault, NotificationSwitch};
+use capture::{CaptureContext, CapturedStream, Evicting, GrantErrors, NotificationFault, NotificationSwitch};
 use clock::{EPOCH_MICROS, HostClock, TrueTime, WorkerClock, micros};
 use counter_store::CounterStore;
 use links::StalledConnection;
@@ -145,6 +145,7 @@ pub(crate) struct World {
     notification_faults: Vec<NotificationSwitch>,
     joiner: LastJoiner,
     grant_errors: GrantErrors,
+    evicting: Evicting,
     /// The latest saved dump of each node.
     dumps: BTreeMap<u8, Snapshot>,
     /// A bit for each node whose next host restart only resets the connections, and keeps the server running.
@@ -222,6 +223,7 @@ impl World {
             notification_faults: Vec::new(),
             joiner: LastJoiner::default(),
             grant_errors: GrantErrors::default(),
+            evicting: Evicting::default(),
             dumps: BTreeMap::new(),
             keep_running: Arc::default(),
         };
@@ -273,6 +275,7 @@ impl World {
             notification_fault,
             joiner: Arc::clone(&self.joiner),
             grant_errors: Arc::clone(&self.grant_errors),
+            evicting: Arc::clone(&self.evicting),
         };
         let connections = Arc::new(AtomicU64::new(0));
         let keep_running = Arc::clone(&self.keep_running);
@@ -473,6 +476,12 @@ impl World {
     pub(crate) fn fail_next_grant(&mut self, index: u8, error: &'static str) {
         self.log_fault(Host::Node(index), format!("its next grant ends with {error}"));
         self.grant_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(Host::Node(index), error);
+    }
+
+    /// From now on, exactly these nodes report settings under which they may evict locks.
+    pub(crate) fn set_evicting(&mut self, nodes: &[u8]) {
+        *self.evicting.lock().unwrap_or_else(PoisonError::into_inner) =
+            nodes.iter().copied().map(Host::Node).collect();
     }
 
     /// Silently drops all traffic on a worker's open connection to a node, as a firewall does that has lost

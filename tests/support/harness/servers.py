@@ -45,10 +45,10 @@ class Backend:
 
 
 class Node(Backend):
-    """One Redis server without persistence, which `cut` kills. Each setting is a line of its configuration."""
+    """One Redis server, which `cut` kills. Each setting is a line of its configuration."""
 
     def __init__(self, stack: ExitStack, *settings: str) -> None:
-        super().__init__(stack, "one-redis", "appendonly no", *settings)
+        super().__init__(stack, "one-redis", *settings)
         self.port = int(self.url.rpartition(":")[2])
 
     def send_signal(self, number: int) -> None:

@@ -93,12 +93,12 @@ impl LockService {
     async fn open(global: &GlobalArgs, args: &AgentsArgs) -> Result<Self, Failure> {
         let ttl = args.pace.ttl;
         if global.backend.is_some() {
-            let locks = nodes::client_with(global, |builder| builder.ttl(ttl))?;
+            let locks = nodes::client_with(global, |builder| builder.ttl(ttl).trust_settings())?;
             return Ok(Self { locks, urls: None, embedded: None });
         }
         let (urls, embedded) = nodes::urls_or_embedded(global).await?;
         if embedded.is_none() {
-            let locks = nodes::client_with(global, |builder| builder.ttl(ttl))?;
+            let locks = nodes::client_with(global, |builder| builder.ttl(ttl).trust_settings())?;
             return Ok(Self { locks, urls: Some(urls.join(",")), embedded });
         }
         // Each run has a new cluster, whose tokens must not be compared with those of an earlier one.

@@ -60,7 +60,7 @@ pub(super) async fn work(global: &GlobalArgs, args: WorkArgs) -> Result<Exit, Fa
         false => ControlChannel::unsupervised(),
     };
     let locks = nodes::client_with(global, |builder| {
-        let builder = builder.ttl(args.pace.ttl);
+        let builder = builder.ttl(args.pace.ttl).trust_settings();
         match args.backend_id {
             Some(id) => builder.backend_id(BackendId::new(id)),
             None => builder,

@@ -140,6 +140,15 @@ async fn inspect(
             findings.push(Finding { nodes, ..finding(Severity::Warning, found.code, what, why, next) });
             continue;
         }
+        let refuses_writes = matches!(url, StoreUrl::Redis(_))
+            && matches!(found.code, "store-no-aof" | "store-fsync" | "store-eviction");
+        if let (true, Some((what, next))) = (refuses_writes, found.message.split_once("; ")) {
+            let why =
+                "a store that loses an acknowledged write lets budgets be overspent and tasks run again";
+            let nodes = vec![summary.name.clone()];
+            findings.push(Finding { nodes, ..finding(Severity::Problem, found.code, what, why, next) });
+            continue;
+        }
         match found.severity {
             _ if found.code == "store-vector-index" => findings.push(Finding {
                 severity: Severity::Warning,

@@ -95,10 +95,12 @@ impl Settings {
     /// seem to have other settings.
     pub(super) fn identity(&self) -> String {
         let separates = |char: char| char == ',' || char.is_whitespace();
-        let mut nodes: Vec<_> = self.nodes.split(separates).filter(|url| !url.is_empty()).collect();
+        let nodes = self.nodes.split(separates).filter(|url| !url.is_empty());
+        let mut nodes: Vec<_> = nodes.map(without_trust).collect();
         nodes.sort_unstable();
-        let nodes = nodes.into_iter().map(python_repr).collect::<Vec<_>>().join(", ");
-        let mut parts = vec![format!("[{nodes}]"), python_repr(&self.backend), python_repr(&self.store)];
+        let nodes = nodes.iter().map(|url| python_repr(url)).collect::<Vec<_>>().join(", ");
+        let mut parts =
+            vec![format!("[{nodes}]"), python_repr(&self.backend), python_repr(&without_trust(&self.store))];
         parts.extend((!self.namespace.is_empty()).then(|| python_repr(&self.namespace)));
         digest(format!("({})", parts.join(", ")).as_bytes())
     }
@@ -123,6 +125,13 @@ impl Settings {
         }
         warnings.into_iter().map(str::to_owned).collect()
     }
+}
+
+/// The URL without the option `trust_settings`, which selects no other data.
+fn without_trust(url: &str) -> String {
+    let Some((address, query)) = url.split_once('?') else { return url.to_owned() };
+    let options: Vec<_> = query.split('&').filter(|option| !option.starts_with("trust_settings=")).collect();
+    if options.is_empty() { address.to_owned() } else { format!("{address}?{}", options.join("&")) }
 }
 
 pub(super) fn digest(bytes: &[u8]) -> String {
@@ -167,6 +176,18 @@ fn python_repr(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn trust_in_the_settings_is_no_part_of_the_identity() {
+        let identity = |nodes: &str, store: &str| {
+            let [nodes, store, backend, namespace] = [nodes, store, "", ""].map(str::to_owned);
+            Settings { nodes, backend, store, namespace, flags: Vec::new(), lock_names: None }.identity()
+        };
+        let trusting =
+            identity("redis://a?trust_settings=yes,redis://b", "redis://c?trust_settings=yes&wait=1");
+        assert_eq!(trusting, identity("redis://a,redis://b", "redis://c?wait=1"));
+        assert_ne!(trusting, identity("redis://a,redis://b", "redis://c"));
+    }
 
     /// The expected digests are those of every release.
     #[test]

@@ -202,7 +202,7 @@ fn a_new_store_is_no_problem_unless_it_cannot_be_created() {
     assert_eq!((server.keys("memory:*").len(), std::fs::read_dir(&folder).unwrap().count()), (0, 0));
 
     other.ask::<()>(&["CONFIG", "SET", "appendfsync", "everysec"]);
-    assert_eq!(checks_of(&other.url(), 1), r#""store-fsync""#);
+    assert_eq!(checks_of(&other.url(), 2), r#""store-fsync""#);
     other.ask::<()>(&["REPLICAOF", "127.0.0.1", &server.addr().port().to_string()]);
     checks_of(&other.url(), 2);
 }

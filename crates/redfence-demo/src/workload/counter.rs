@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::ExperimentError;
-use redfence::memory::{BackendId, Change, Fence, Operation, Read, Store, StoreError, StoreUrl, Written};
+use redfence::memory::{
+    BackendId, Change, Fence, Operation, Read, Store, StoreError, StoreOptions, StoreUrl, Written,
+};
 use redfence_proto::FencingToken;
 
 /// How often to ask a store that does not answer, and the pause in between.
@@ -45,7 +47,7 @@ pub(super) struct CounterHandle {
 impl Counter {
     /// A fresh counter at 0.
     pub(super) async fn create(memory: &StoreUrl) -> Result<Self, ExperimentError> {
-        let store = memory.open(PREFIX).await?;
+        let store = memory.open_with(PREFIX, &StoreOptions::default().trust_settings()).await?;
         let stored = retrying(|| store.backend()).await?;
         let backend = stored.unwrap_or_else(|| BackendId::new("redfence-simulation"));
         Self::begin(memory.clone(), store, backend).await
@@ -72,7 +74,7 @@ impl Counter {
     pub(super) async fn open(&self) -> Result<CounterHandle, ExperimentError> {
         let store = match self.memory {
             StoreUrl::InProcess => Arc::clone(&self.handle.store),
-            _ => self.memory.open(PREFIX).await?,
+            _ => self.memory.open_with(PREFIX, &StoreOptions::default().trust_settings()).await?,
         };
         Ok(CounterHandle { store, ..self.handle.clone() })
     }

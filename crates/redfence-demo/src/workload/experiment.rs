@@ -193,7 +193,7 @@ impl Experiment {
 
     /// A builder for the service that keeps the lock.
     fn backend_builder(&self) -> Option<LockBuilder> {
-        let (builder, nodes) = (DistributedLock::builder(), self.nodes.clone());
+        let (builder, nodes) = (DistributedLock::builder().trust_settings(), self.nodes.clone());
         match self.strategy {
             Strategy::None | Strategy::Optimistic => None,
             Strategy::Classic => Some(builder.nodes(nodes).mode(Mode::Classic)),

@@ -9,3 +9,4 @@ pub mod patience;
 pub mod primary;
 pub mod replication;
 pub mod servers;
+pub mod settings;

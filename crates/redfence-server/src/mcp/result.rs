@@ -85,7 +85,7 @@ impl From<StoreError> for Refusal {
             )
             .retry_after(5),
             StoreError::StaleClaim { .. } => Self::stale(),
-            error => Self::new("rejected", format!("{error}. Trying again does not help.")),
+            error => Self::new("rejected", format!("{}. Trying again does not help.", error.with_causes())),
         }
     }
 }

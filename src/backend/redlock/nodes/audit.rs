@@ -53,7 +53,8 @@ impl Node {
             };
         }
         for risk in settings.risks(&self.link.server(connection), trusts_restarts).into_iter().chain(clock) {
-            if self.health.lock().warned.insert(risk.check) {
+            // A handshake refuses such a node, unless the user has accepted the risk.
+            if risk.check != "eviction" && self.health.lock().warned.insert(risk.check) {
                 risk.log(&self.address);
             }
         }

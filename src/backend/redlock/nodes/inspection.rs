@@ -46,6 +46,10 @@ impl Cluster {
             async move {
                 let check = async { if writable { node.check_writable(check).await } else { Ok(()) } };
                 let (inspection, check) = join(node.inspect(&keys), check).await;
+                let check = match node.grant_refusal() {
+                    Some(refusal) if writable => Err(refusal),
+                    _ => check,
+                };
                 inspection.and_then(|inspection| check.map(|()| inspection))
             }
         };

@@ -7,9 +7,10 @@ use redis::{FromRedisValue, ToRedisArgs, Value};
 
 use super::context::ClientContext;
 use super::health::Health;
-use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
+use crate::backend::redlock::transport::{Connection, Dialer, Fault, InfoAccess, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, HandshakeReply};
 use crate::lease::report::NodeError;
+use crate::lease::risk;
 use crate::proto::connection::handshake::{Due, Handshakes};
 use crate::proto::connection::patience::Traffic;
 use crate::proto::connection::servers::Identity;
@@ -22,6 +23,8 @@ pub(crate) struct Node {
     /// Without credentials.
     pub(crate) address: String,
     pub(crate) link: Link,
+    /// Whether the user accepts the server's settings, whatever they are.
+    trusts_settings: bool,
     pub(crate) context: Arc<ClientContext>,
     handshake_state: Mutex<HandshakeState>,
     /// Held while the leases of older clients are converted.
@@ -40,8 +43,10 @@ pub(super) struct HandshakeState {
     epoch: KnownEpoch,
     /// Why the node cannot be asked for locks.
     unusable_reason: Option<NodeError>,
-    /// The warning that this node's restarts cannot be detected has been logged.
-    has_warned_of_hidden_restarts: bool,
+    /// See [`HandshakeReply::eviction`].
+    eviction: Option<String>,
+    /// The warning that this node denies `INFO` has been logged.
+    has_warned_of_hidden_info: bool,
     /// The node has denied `TIME`. It is not sent again, because Redis logs every denial.
     #[cfg(feature = "metrics")]
     pub(super) hides_time: bool,
@@ -56,8 +61,20 @@ impl Node {
     ) -> Arc<Self> {
         let (handshake_state, converting, traffic, health, refreshed) = Default::default();
         let (address, context) = (dialer.target.address(), Arc::clone(context));
+        let trusts_settings = dialer.target.trusts_settings || context.settings.trusts_settings;
         let link = Link::new(id, dialer, context.limits, Arc::clone(&context.clock), observer);
-        Arc::new(Self { id, address, link, context, handshake_state, converting, traffic, health, refreshed })
+        Arc::new(Self {
+            id,
+            address,
+            link,
+            trusts_settings,
+            context,
+            handshake_state,
+            converting,
+            traffic,
+            health,
+            refreshed,
+        })
     }
 
     pub(super) fn handshake_state(&self) -> MutexGuard<'_, HandshakeState> {
@@ -72,10 +89,21 @@ impl Node {
         self.handshake_state().unusable_reason.clone()
     }
 
-    /// Whether [`handshake_if_due`](Self::handshake_if_due) would do nothing, and the node can be used.
+    /// Why the node may grant nothing, although it can still extend and release (`R33`).
+    pub(super) fn grant_refusal(&self) -> Option<NodeError> {
+        self.handshake_state().eviction.clone().map(NodeError::Evicts)
+    }
+
+    /// Whether [`handshake_if_due`](Self::handshake_if_due) would do nothing, and the node can be used for anything.
     pub(super) fn has_current_handshake(&self, on: u64, now: Timestamp) -> bool {
-        let HandshakeState { handshakes, unusable_reason, .. } = &*self.handshake_state();
-        !self.context.layout.is_fenced || handshakes.is_current(on, now) && unusable_reason.is_none()
+        let HandshakeState { handshakes, unusable_reason, eviction, .. } = &*self.handshake_state();
+        !self.needs_handshakes()
+            || handshakes.is_current(on, now) && unusable_reason.is_none() && eviction.is_none()
+    }
+
+    /// In classic mode, a handshake only reads the server's settings.
+    fn needs_handshakes(&self) -> bool {
+        self.context.layout.is_fenced || !self.trusts_settings
     }
 
     /// Sends a command that has nothing to do with a vote, and that may be done twice.
@@ -102,27 +130,28 @@ impl Node {
         connection: &Connection,
         generation: u64,
         now: Timestamp,
+        is_acquisition: bool,
     ) -> Result<(), Fault> {
-        if !self.context.layout.is_fenced {
+        if !self.needs_handshakes() {
             self.audit_if_due(connection, None);
             return Ok(());
         }
         #[cfg(feature = "metrics")]
-        if self.handshake_state().handshakes.is_stale(generation, now) {
+        if self.context.layout.is_fenced && self.handshake_state().handshakes.is_stale(generation, now) {
             self.measure_skew(connection);
         }
-        let unusable = self.unusable_reason().is_some();
+        let unusable = self.unusable_reason().is_some() || is_acquisition && self.grant_refusal().is_some();
         let due = self.handshake_state().handshakes.request(generation, now, unusable);
         match due {
             Due::No => {}
             Due::First => {
-                Box::pin(self.handshake(connection)).await?;
+                Box::pin(self.handshake_of_mode(connection)).await?;
                 self.link.advance();
             }
             Due::InPassing => {
                 let (node, connection) = (Arc::clone(self), connection.clone());
                 tokio::spawn(async move {
-                    if node.handshake(&connection).await.is_err() {
+                    if node.handshake_of_mode(&connection).await.is_err() {
                         node.handshake_state().handshakes.invalidate();
                     }
                 });
@@ -130,6 +159,30 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    async fn handshake_of_mode(self: &Arc<Self>, connection: &Connection) -> Result<(), Fault> {
+        if self.context.layout.is_fenced {
+            return self.handshake(connection).await.map(drop);
+        }
+        self.note_eviction(handshake::read_eviction(connection).await?.as_deref());
+        let is_hidden = *connection.info_access() == InfoAccess::Hidden;
+        if is_hidden && !std::mem::replace(&mut self.handshake_state().has_warned_of_hidden_info, true) {
+            tracing::warn!(target: risk::TARGET, node = %self.address, "evictions cannot be ruled out: INFO is denied");
+        }
+        self.handshake_state().handshakes.complete(self.context.clock.now(), true);
+        self.audit_if_due(connection, None);
+        Ok(())
+    }
+
+    fn note_eviction(&self, policy: Option<&str>) {
+        if self.trusts_settings {
+            return;
+        }
+        let before = std::mem::replace(&mut self.handshake_state().eviction, policy.map(str::to_owned));
+        if let (None, Some(objection)) = (before, self.grant_refusal()) {
+            tracing::error!(target: risk::TARGET, node = %self.address, "{objection}");
+        }
     }
 
     /// Performs the handshake that precedes a write, and records its result.
@@ -157,8 +210,9 @@ impl Node {
     pub(super) fn observe(
         self: &Arc<Self>,
         connection: &Connection,
-        HandshakeReply { probe, incarnation, .. }: &HandshakeReply,
+        HandshakeReply { probe, incarnation, eviction, .. }: &HandshakeReply,
     ) -> Result<(), NodeError> {
+        self.note_eviction(eviction.as_deref());
         if !self.context.layout.is_fenced {
             return Ok(());
         }
@@ -167,16 +221,17 @@ impl Node {
         let (record, ours) = (probe.record, self.context.quorum.nodes());
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
         if incarnation.is_none()
-            && !std::mem::replace(&mut self.handshake_state().has_warned_of_hidden_restarts, true)
+            && !std::mem::replace(&mut self.handshake_state().has_warned_of_hidden_info, true)
         {
             let bound = match self.context.layout.is_bounded_by_clock() {
                 true => "; its tokens are kept above its clock, if scripts may call TIME",
                 false => "",
             };
             tracing::warn!(
+                target: risk::TARGET,
                 node = %self.address,
                 "restarts of this node cannot be seen: INFO is denied, so it votes even after losing \
-                 data{bound}"
+                 data, and evictions cannot be ruled out{bound}"
             );
         }
         let unusable_reason = match identity.counts() {
@@ -198,7 +253,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether replies on this connection are known to count. Classic mode has no handshakes.
+    /// Whether replies on this connection are known to count. In classic mode, all do.
     pub(super) fn counts(&self, connection: &Connection) -> bool {
         !self.context.layout.is_fenced || connection.counts()
     }

@@ -80,6 +80,7 @@ impl NodePipeline {
         let answers = self.pipeline.read(command, reply.as_ref().ok()?)?;
         let epoch = self.node.epoch().get().unwrap_or(0);
         let is_plain = self.node.unusable_reason().is_none()
+            && self.node.grant_refusal().is_none()
             && !answers.iter().any(|answer| self.is_unconfirmed(answer, epoch));
         is_plain.then(|| self.record_answers(self.pipeline.members(command), answers))
     }
@@ -139,8 +140,8 @@ impl NodePipeline {
     async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.pipeline.first());
         let send = |connection: Connection, generation| async move {
-            node.handshake_if_due(&connection, generation, self.began).await?;
-            node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
+            node.handshake_if_due(&connection, generation, self.began, first.is_acquisition()).await?;
+            self.refusal().map_or(Ok(()), Err)?;
             // Check the primary before sending, so that no key is left on a server that may have been
             // replaced.
             if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {
@@ -156,6 +157,18 @@ impl NodePipeline {
             Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
         node.link.with_patience(self.patience, send).await
+    }
+
+    /// Why the node may not serve these requests.
+    fn refusal(&self) -> Option<NodeError> {
+        let first = self.pipeline.first();
+        if first.is_release() {
+            return None;
+        }
+        if first.is_extension() {
+            return self.node.unusable_reason();
+        }
+        self.node.unusable_reason().or_else(|| self.node.grant_refusal())
     }
 
     fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {
@@ -178,9 +191,8 @@ impl NodePipeline {
         {
             answers.iter_mut().for_each(|answer| answer.discount(&error));
         }
-        if let Some(unusable_reason) = node.unusable_reason().filter(|_| !self.pipeline.first().is_release())
-        {
-            void(&mut answers, &unusable_reason);
+        if let Some(refusal) = self.refusal() {
+            void(&mut answers, &refusal);
         }
         if !answers.iter().any(|answer| self.is_unconfirmed(answer, known)) {
             return Ok(answers);
@@ -193,7 +205,7 @@ impl NodePipeline {
         for answer in answers.iter_mut().filter(|answer| self.is_unconfirmed(answer, known)) {
             let agrees = |epoch| empty_votes || !self.is_unconfirmed(answer, epoch);
             let refused = match &handshake {
-                Ok(handshake) if agrees(handshake.probe.record.epoch.unwrap_or(0)) => node.unusable_reason(),
+                Ok(handshake) if agrees(handshake.probe.record.epoch.unwrap_or(0)) => self.refusal(),
                 Ok(_) => Some(NodeError::Other("the node changed its epoch during the grant".into())),
                 Err(error) => Some(error.clone()),
             };

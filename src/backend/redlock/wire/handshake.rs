@@ -13,6 +13,7 @@ use super::layout::Layout;
 use super::reply::{self, text};
 use crate::backend::redlock::transport::{Connection, Fault, InfoAccess};
 use crate::lease::report::NodeError;
+use crate::proto::connection::settings::Memory;
 use crate::proto::node::keys::info_prelude;
 use crate::proto::node::lua::Script;
 use crate::proto::rejoin::{History, Probe};
@@ -33,8 +34,10 @@ pub(crate) struct HandshakeReply {
     pub(crate) incarnation: Option<String>,
     /// The `SCAN` cursor of an unfinished conversion, which finds the leases of 0.3.0.
     pub(crate) scan: Option<u64>,
-    /// What this handshake found: `old`, `restart` or `replication`.
+    /// What this handshake found: `old`, `restart` or `replication`, and the server's memory settings.
     events: String,
+    /// The server's eviction policy, if that may remove lock keys.
+    pub(crate) eviction: Option<String>,
 }
 
 impl HandshakeReply {
@@ -78,6 +81,7 @@ impl HandshakeReply {
             incarnation: text(incarnation).map(str::to_owned),
             scan: number(scan)?,
             events: text(events)?.to_owned(),
+            eviction: eviction_in(text(events)?),
         })
     }
 
@@ -101,6 +105,32 @@ impl HandshakeReply {
         } else if self.events.contains("restart") {
             tracing::info!(%node, "the node has no vote: it restarted, or its data was replaced");
         }
+    }
+}
+
+/// The eviction policy in these fields of `INFO`, if it may remove lock keys.
+fn eviction_in(info: &str) -> Option<String> {
+    let memory = Memory::in_info(info)?;
+    memory.evicts_locks().then(|| memory.policy.to_owned())
+}
+
+/// Reads [`HandshakeReply::eviction`] alone, for classic mode.
+pub(crate) async fn read_eviction(connection: &Connection) -> Result<Option<String>, RedisError> {
+    if *connection.info_access() == InfoAccess::Hidden {
+        return Ok(None);
+    }
+    let Some(info) = info_if_permitted(connection).await? else {
+        *connection.info_access() = InfoAccess::Hidden;
+        return Ok(None);
+    };
+    Ok(eviction_in(&info))
+}
+
+async fn info_if_permitted(connection: &Connection) -> Result<Option<String>, RedisError> {
+    // Ask for the default sections, because some services reject the names of others.
+    match connection.query("INFO").await {
+        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => Ok(None),
+        info => info.map(Some),
     }
 }
 
@@ -173,6 +203,7 @@ async fn run_handshake(
         };
         Ok::<_, Fault>(HandshakeReply::read(&value).inspect(&note)?)
     };
+    let mut first = None;
     if !connection.info_access().is_denied_to_scripts() {
         let handshake = run().await?;
         if handshake.incarnation.is_some() {
@@ -180,31 +211,28 @@ async fn run_handshake(
             return Ok(handshake);
         }
         connection.info_access().note(InfoAccess::Client(String::new()));
-        if !read_info(connection).await? {
-            return Ok(handshake);
-        }
-    } else {
-        // Read `INFO` every time, because behind a proxy the server can change while the connection stays
-        // open.
-        read_info(connection).await?;
+        first = Some(handshake);
     }
-    run().await
+    // Read `INFO` every time, because behind a proxy the server can change while the connection stays open.
+    let info = read_info(connection).await?;
+    let is_hidden = *connection.info_access() == InfoAccess::Hidden;
+    let handshake = match first {
+        Some(handshake) if is_hidden => handshake,
+        _ => run().await?,
+    };
+    Ok(HandshakeReply { eviction: eviction_in(&info), ..handshake })
 }
 
-/// Reads the incarnation outside a script. Returns whether it can be seen there.
-async fn read_info(connection: &Connection) -> Result<bool, RedisError> {
+/// Reads the incarnation outside a script. Returns the whole reply, which is empty if `INFO` is denied.
+async fn read_info(connection: &Connection) -> Result<String, RedisError> {
     if *connection.info_access() == InfoAccess::Hidden {
-        return Ok(false);
+        return Ok(String::new());
     }
-    // Ask for the default sections, because some services reject the names of others.
-    let info: Option<InfoDict> = match connection.query("INFO").await {
-        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => None,
-        info => Some(info?),
-    };
-    let field = |name| info.as_ref()?.get::<String>(name);
+    let info = info_if_permitted(connection).await?.unwrap_or_default();
+    let fields = InfoDict::new(&info);
+    let field = |name| fields.get::<String>(name);
     let is_replica = field("role").is_some_and(|role| role == "slave");
     let prelude = info_prelude(field("run_id").as_deref(), field("master_replid").as_deref(), is_replica);
-    let seen = prelude.is_some();
     *connection.info_access() = prelude.map_or(InfoAccess::Hidden, InfoAccess::Client);
-    Ok(seen)
+    Ok(info)
 }

@@ -40,5 +40,5 @@ pub(in crate::memory) async fn check(
             .await
     };
     transport.request(SideEffect::None, Duration::ZERO, probe).await?;
-    Ok(transport.findings(&transport.session().await?.settings))
+    Ok(transport.findings(&transport.session().await?.settings.lock()))
 }

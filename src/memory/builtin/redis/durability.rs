@@ -6,26 +6,67 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, FromRedisValue, InfoDict, RedisResult};
 
 use crate::memory::Finding;
+use crate::proto::connection::settings::Memory;
 
-/// The results of `INFO` and `CONFIG GET appendfsync`. Managed services and ACLs may deny either.
+/// The results of `INFO` and `CONFIG GET`. Managed services and ACLs may deny either.
+#[derive(Clone)]
 pub(super) struct ServerSettings {
     info: Option<InfoDict>,
-    fsync: Option<String>,
+    config: HashMap<String, String>,
+    evicts_values: bool,
 }
 
 impl ServerSettings {
-    pub(super) async fn read(mut connection: MultiplexedConnection) -> RedisResult<Self> {
+    pub(super) async fn read(connection: MultiplexedConnection) -> RedisResult<Self> {
+        Self::read_with(connection, true).await
+    }
+
+    /// Reads again what [`can_be_read`](Self::can_be_read). Redis logs every denial.
+    pub(super) async fn read_again(self, connection: MultiplexedConnection) -> RedisResult<Self> {
+        let mut read = Self::read_with(connection, !self.config.is_empty()).await?;
+        // An error that passes must not hide a fault that is known.
+        if read.config.is_empty() {
+            read.config = self.config;
+        }
+        if read.info.is_none() {
+            read.info = self.info;
+            read.evicts_values = self.evicts_values;
+        }
+        Ok(read)
+    }
+
+    async fn read_with(connection: MultiplexedConnection, asks_config: bool) -> RedisResult<Self> {
+        let config = async {
+            if !asks_config {
+                return Ok(None);
+            }
+            if_permitted(redis::cmd("CONFIG").arg("GET").arg("*appendfsync*"), &mut connection.clone()).await
+        };
         // Both share a round trip, so that a slow server can be reconnected to within the store's timeout.
-        let (info, config): (_, Option<HashMap<String, String>>) = futures_util::future::try_join(
+        let (info, config): (Option<String>, _) = futures_util::future::try_join(
             if_permitted(&redis::cmd("INFO"), &mut connection.clone()),
-            if_permitted(redis::cmd("CONFIG").arg("GET").arg("appendfsync"), &mut connection),
+            config,
         )
         .await?;
-        Ok(Self { info, fsync: config.and_then(|mut config| config.remove("appendfsync")) })
+        let evicts_values = info.as_deref().and_then(Memory::in_info).is_some_and(Memory::evicts_values);
+        Ok(Self {
+            info: info.as_deref().map(InfoDict::new),
+            config: config.unwrap_or_default(),
+            evicts_values,
+        })
+    }
+
+    /// Whether another read could find a reason to refuse writes.
+    pub(super) fn can_be_read(&self) -> bool {
+        (self.info.is_some() || !self.config.is_empty()) && !self.is_embedded()
     }
 
     fn field(&self, name: &str) -> Option<String> {
         self.info.as_ref()?.get(name)
+    }
+
+    fn setting_differs(&self, name: &str, safe: &str) -> bool {
+        self.config.get(name).is_some_and(|value| value != safe)
     }
 
     fn differs(&self, name: &str, safe: &str) -> bool {
@@ -49,47 +90,58 @@ impl ServerSettings {
         self.field("run_id").filter(|_| !self.is_replica())
     }
 
-    /// Reports unsafe settings. With `waits_for_replicas`, writes are acknowledged only once replicas have
-    /// them.
-    pub(super) fn findings(&self, waits_for_replicas: bool) -> Vec<Finding> {
-        let lacks_aof = self.differs("aof_enabled", "1");
-        let risks = [
-            (
-                lacks_aof,
+    /// The settings under which the server forgets writes, and for which the store refuses them (`R33`).
+    pub(super) fn faults(&self) -> Vec<Finding> {
+        let mut faults = Vec::new();
+        if self.is_embedded() {
+            return faults;
+        }
+        let mut add = |code, problem: &str| {
+            let message = format!("{problem}, or accept the risk with trust_settings=yes in the store's URL");
+            faults.push(Finding::warning(code, message));
+        };
+        if self.differs("aof_enabled", "1") {
+            add(
                 "store-no-aof",
-                "a restart loses acknowledged writes; set appendonly yes and appendfsync always, or else use a \
-                 PostgreSQL store",
-            ),
-            (
-                !lacks_aof && self.fsync.as_ref().is_some_and(|fsync| fsync != "always"),
+                "a restart would lose writes, so they are refused; set appendonly yes and appendfsync always",
+            );
+        } else if self.setting_differs("appendfsync", "always")
+            || self.setting_differs("no-appendfsync-on-rewrite", "no")
+        {
+            add(
                 "store-fsync",
-                "a power failure loses the latest acknowledged writes; set appendfsync always, or else use a \
-                 PostgreSQL store",
-            ),
-            (
-                // The store's keys have no Redis TTL, so the volatile policies spare them.
-                self.field("maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys")),
+                "a power failure would lose the latest writes, so writes are refused; set appendfsync always and \
+                 no-appendfsync-on-rewrite no",
+            );
+        }
+        if self.evicts_values {
+            add(
                 "store-eviction",
-                "the server can evict values and fencing marks; set maxmemory-policy noeviction",
-            ),
-            (
-                self.is_replica() || (!waits_for_replicas && self.differs("connected_slaves", "0")),
+                "the server could evict values, so writes are refused; set maxmemory-policy noeviction",
+            );
+        }
+        faults
+    }
+
+    /// The risks that refuse no write. With `waits_for_replicas`, writes are acknowledged only once replicas have them.
+    pub(super) fn warnings(&self, waits_for_replicas: bool, trusts_settings: bool) -> Vec<Finding> {
+        let mut warnings = Vec::new();
+        if self.is_replica() || (!waits_for_replicas && self.differs("connected_slaves", "0")) {
+            warnings.push(Finding::warning(
                 "store-replicas",
-                "replication is asynchronous, so promoting a replica can lose acknowledged writes; switch \
-                 only with the FAILOVER command, add ?wait=1 to the URL, or use a PostgreSQL store",
-            ),
-            (
-                self.info.is_none() || (self.fsync.is_none() && !self.is_embedded()),
+                "replication is asynchronous, so promoting a replica can lose acknowledged writes; switch only with \
+                 the FAILOVER command, add ?wait=1 to the URL, or use a PostgreSQL store",
+            ));
+        }
+        let is_verified = self.info.is_some() && self.config.contains_key("appendfsync");
+        if !is_verified && !trusts_settings && !self.is_embedded() {
+            warnings.push(Finding::warning(
                 "store-unverified",
-                "cannot verify durability without INFO and CONFIG GET; the store needs appendonly yes, \
-                 appendfsync always and maxmemory-policy noeviction",
-            ),
-        ];
-        risks
-            .into_iter()
-            .filter(|(applies, ..)| *applies)
-            .map(|(_, code, message)| Finding::warning(code, message))
-            .collect()
+                "cannot verify durability without INFO and CONFIG GET; the store needs appendonly yes, appendfsync \
+                 always and maxmemory-policy noeviction, which trust_settings=yes in its URL confirms",
+            ));
+        }
+        warnings
     }
 }
 

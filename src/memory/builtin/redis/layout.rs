@@ -156,7 +156,7 @@ impl Layout {
             let keys: Vec<_> = keys.iter().map(String::as_str).filter(|key| key.contains('/')).collect();
             for keys in keys.chunks(CHUNK_SIZE) {
                 let arguments = [&[marker.as_str(), &field, &version], keys].concat();
-                match self.maintain(SideEffect::Change, "record_removed", &arguments).await?.number::<u64>() {
+                match self.maintain(SideEffect::Upkeep, "record_removed", &arguments).await?.number::<u64>() {
                     Some(count) => total += count,
                     None => return Ok(total),
                 }
@@ -168,7 +168,7 @@ impl Layout {
             return Err(ErrorClass::Transient
                 .into_store_error(self.transport.store(), "the connection ended during the scan"));
         }
-        self.maintain(SideEffect::Change, "finish_removed", &[&marker, &field]).await?;
+        self.maintain(SideEffect::Upkeep, "finish_removed", &[&marker, &field]).await?;
         Ok(total)
     }
 
@@ -178,7 +178,7 @@ impl Layout {
         let mut total = 0;
         let scan_due = loop {
             let mut reply =
-                self.maintain(SideEffect::Change, "purge_history", &[&CHUNK_SIZE.to_string()]).await?;
+                self.maintain(SideEffect::Upkeep, "purge_history", &[&CHUNK_SIZE.to_string()]).await?;
             total += reply.number::<u64>().unwrap_or(0);
             if reply.text().is_none() {
                 break reply.text().is_some();
@@ -189,10 +189,10 @@ impl Layout {
             while let Some(keys) = self.scan("", &mut cursor).await? {
                 let keys: Vec<_> = keys.iter().map(String::as_str).collect();
                 for keys in keys.chunks(CHUNK_SIZE) {
-                    self.maintain(SideEffect::Change, "find_histories", keys).await?;
+                    self.maintain(SideEffect::Upkeep, "find_histories", keys).await?;
                 }
             }
-            self.maintain(SideEffect::Change, "finish_histories", &[]).await?;
+            self.maintain(SideEffect::Upkeep, "finish_histories", &[]).await?;
         }
         Ok(total)
     }

@@ -2,7 +2,7 @@
 //!
 //! The server must not evict (`maxmemory-policy noeviction`) or lose acknowledged writes (`appendonly yes`,
 //! `appendfsync always`). Losing a recorded token admits a stale holder, and losing an operation ID lets a
-//! resent write be applied twice. Unsafe settings are logged as warnings on connecting.
+//! resent write be applied twice. So the store refuses to write to such a server.
 
 pub(in crate::memory) mod creation;
 mod durability;
@@ -41,8 +41,8 @@ use transport::SideEffect;
 /// A store in one Redis server. Clones share one connection.
 ///
 /// The server needs `maxmemory-policy noeviction`, `appendonly yes` and `appendfsync always`. If it
-/// loses writes, it can accept a stale token or apply an operation twice. Unsafe settings are logged as
-/// warnings.
+/// loses writes, it can accept a stale token or apply an operation twice. So writes and fenced reads fail with
+/// [`StoreError::Refused`] under other settings, unless the URL has `trust_settings=yes`.
 ///
 /// Embeddings are stored but cannot be searched.
 /// Filters, text search, offsets and ordering by time are evaluated in the client.
@@ -131,7 +131,8 @@ impl RedisStore {
         if bytes > 900 << 20 {
             return Err(invalid("a commit or import to Redis can have at most 900 MiB; split it"));
         }
-        if (keys > 5000 || bytes > 25 << 20) && self.layout.transport.session().await?.settings.is_embedded()
+        if (keys > 5000 || bytes > 25 << 20)
+            && self.layout.transport.session().await?.settings.lock().is_embedded()
         {
             return Err(invalid(
                 "a commit or import to an embedded node can have at most 5000 keys and 25 MiB",
@@ -256,7 +257,7 @@ impl Store for RedisStore {
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
         keys.iter().try_for_each(|key| checked_key(key).map(drop))?;
         for keys in keys.chunks(CHUNK_SIZE) {
-            self.layout.maintain(SideEffect::Change, "touch", keys).await?;
+            self.layout.maintain(SideEffect::Upkeep, "touch", keys).await?;
         }
         Ok(())
     }
@@ -267,7 +268,7 @@ impl Store for RedisStore {
             let chunk_limit = CHUNK_SIZE.min(limit - total).to_string();
             let purged = self
                 .layout
-                .maintain(SideEffect::Change, "purge", &[&chunk_limit])
+                .maintain(SideEffect::Upkeep, "purge", &[&chunk_limit])
                 .await?
                 .number()
                 .unwrap_or(0);
@@ -283,7 +284,9 @@ impl Store for RedisStore {
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
-        self.layout.maintain(SideEffect::None, "ready", &[]).await.map(drop)
+        self.layout.maintain(SideEffect::None, "ready", &[]).await?;
+        let transport = &self.layout.transport;
+        transport.require_durability(&*transport.session().await?).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {

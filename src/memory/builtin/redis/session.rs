@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redis::{AsyncConnectionConfig, ProtocolVersion, PushInfo, PushKind};
@@ -14,8 +15,12 @@ use crate::net::connect::{Dial, Open};
 use crate::net::failover::Primary;
 use crate::net::redis_error::Fault;
 use crate::net::topology::{Access, Connected, Group, Replicas, Server, Target, with_tls_hint};
+use crate::proto::Timestamp;
 use crate::proto::connection::replication::Wait;
 use crate::sync::Mutex;
+
+/// How often a connection that writes reads the server's settings again.
+pub(super) const SETTINGS_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) struct Dialer {
     pub(super) target: Target,
@@ -31,7 +36,9 @@ pub(super) struct Dialer {
 /// One connection, and what is known of its server.
 pub(super) struct Session {
     pub(super) server: Connected,
-    pub(super) settings: ServerSettings,
+    pub(super) settings: Mutex<ServerSettings>,
+    /// Until when writes need not look at the settings.
+    pub(super) durable_until: Mutex<Timestamp>,
     pub(super) primary_id: Option<String>,
     pub(super) disconnected: Arc<AtomicBool>,
     is_replica: bool,
@@ -47,11 +54,16 @@ impl Dialer {
     }
 
     pub(super) fn findings(&self, settings: &ServerSettings) -> Vec<Finding> {
-        settings.findings(self.target.wait != Wait::Replicas(0))
+        let faults = if self.target.trusts_settings { Vec::new() } else { settings.faults() };
+        [faults, self.warnings(settings)].concat()
+    }
+
+    fn warnings(&self, settings: &ServerSettings) -> Vec<Finding> {
+        settings.warnings(self.target.wait != Wait::Replicas(0), self.target.trusts_settings)
     }
 
     fn warn(&self, settings: &ServerSettings) {
-        let (findings, mut logged_findings) = (self.findings(settings), self.logged_findings.lock());
+        let (findings, mut logged_findings) = (self.warnings(settings), self.logged_findings.lock());
         if *logged_findings != findings {
             log_warnings(&self.store, &findings);
             *logged_findings = findings;
@@ -90,10 +102,14 @@ impl Dial for Dialer {
             if let Some(replicas) = &replicas {
                 replicas.check_still_primary(&mut server.connection.clone()).await?;
             }
+            let is_durable = settings.faults().is_empty();
+            let durable_until =
+                if is_durable { access.network.clock.now() + SETTINGS_INTERVAL } else { Timestamp::ORIGIN };
             Ok(Session {
                 server,
                 is_replica: settings.is_replica(),
-                settings,
+                settings: Mutex::new(settings),
+                durable_until: Mutex::new(durable_until),
                 primary_id,
                 disconnected,
                 replicas,

@@ -13,7 +13,7 @@ use redis::{ConnectionAddr, ErrorKind, RedisError, ScriptInvocation};
 use super::durability::ServerSettings;
 use super::errors::classify;
 use super::reply::ScriptReply;
-use super::session::{self, Dialer};
+use super::session::{self, Dialer, SETTINGS_INTERVAL};
 use crate::lease::Topology;
 use crate::lease::clock::{Clock, SystemClock};
 use crate::lease::report::NodeError;
@@ -35,6 +35,9 @@ const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SideEffect {
     None,
+    /// A migration, a purge, or the refresh of a TTL by a read. No caller relies on it.
+    Upkeep,
+    /// A change that the caller will rely on.
     Change,
 }
 
@@ -56,7 +59,8 @@ impl fmt::Debug for Transport {
 
 impl Transport {
     /// Every key begins with `prefix`.
-    pub(super) fn new(target: Target, prefix: &str, options: &StoreOptions) -> Result<Self, StoreError> {
+    pub(super) fn new(mut target: Target, prefix: &str, options: &StoreOptions) -> Result<Self, StoreError> {
+        target.trusts_settings |= options.trusts_settings;
         let invalid = |problem| StoreError::Address { problem };
         if options.tls.is_given() && matches!(target.first().addr(), ConnectionAddr::Tcp(..)) {
             return Err(invalid("TLS certificates are given, so the URL must begin with rediss".to_owned()));
@@ -116,6 +120,9 @@ impl Transport {
         let (script, mut is_loaded) = (&redis::Cmd::invoke_script(call), false);
         loop {
             let session = self.session().await?;
+            if effect == SideEffect::Change {
+                self.require_durability(&session).await?;
+            }
             let run = move |mut connection: MultiplexedConnection| async move {
                 match script.query_async(&mut connection).await {
                     Err(error) if !is_loaded && error.code() == Some("NOSCRIPT") => Ok(None),
@@ -136,6 +143,32 @@ impl Transport {
             self.request(SideEffect::None, Duration::ZERO, load).await?;
             is_loaded = true;
         }
+    }
+
+    /// Fails if the server may forget a write (`R33`).
+    pub(super) async fn require_durability(
+        &self,
+        session: &Open<session::Session>,
+    ) -> Result<(), StoreError> {
+        if self.clock.now() < *session.durable_until.lock() {
+            return Ok(());
+        }
+        Box::pin(self.check_settings_again(session)).await
+    }
+
+    async fn check_settings_again(&self, session: &Session) -> Result<(), StoreError> {
+        let known = session.settings.lock().clone();
+        if known.can_be_read() && !self.slot.dialer.target.trusts_settings {
+            let read = |connection| known.read_again(connection);
+            let settings = self.request_on(session, SideEffect::None, Duration::ZERO, read).await?;
+            let faults: Vec<_> = settings.faults().into_iter().map(|fault| fault.message).collect();
+            *session.settings.lock() = settings;
+            if !faults.is_empty() {
+                return Err(ErrorClass::Permanent.into_store_error(self.store(), faults.join("; ")));
+            }
+        }
+        *session.durable_until.lock() = self.clock.now() + SETTINGS_INTERVAL;
+        Ok(())
     }
 
     /// Succeeds if the last reply would survive a failover (`R19`). `unconfirmed` is the key of the store's
@@ -242,13 +275,14 @@ impl Transport {
                     crate::lease::report::advice::for_shard(&text)
                 ),
             ),
-            (Some("ERR"), _) if session.settings.is_sentinel() => ErrorClass::Permanent.into_store_error(
-                self.store(),
-                "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME",
-            ),
+            (Some("ERR"), _) if session.settings.lock().is_sentinel() => ErrorClass::Permanent
+                .into_store_error(
+                    self.store(),
+                    "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME",
+                ),
             // A script that fails unexpectedly may already have written.
             (Some("ERR"), Some(ErrorClass::Permanent))
-                if effect == SideEffect::Change && text.contains("script") && !text.contains("WRONGTYPE") =>
+                if effect != SideEffect::None && text.contains("script") && !text.contains("WRONGTYPE") =>
             {
                 self.no_reply_error(effect, error)
             }
@@ -324,7 +358,7 @@ impl Transport {
     ) -> StoreError {
         match effect {
             SideEffect::None => ErrorClass::Transient.into_store_error(self.store(), source),
-            SideEffect::Change => {
+            SideEffect::Upkeep | SideEffect::Change => {
                 StoreError::Unknown { store: self.store().to_owned(), source: source.into() }
             }
         }

@@ -6,7 +6,8 @@
 -- Returns {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan
 -- cursor}, each a text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an
 -- incarnation, INFO is denied.
--- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}.
+-- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}. If the
+-- server has a memory limit, it also appends that and the eviction policy to what the handshake found.
 local step = ARGV[2]
 if step == 'claim' and not record.vote then
   set('claim', ARGV[3])
@@ -42,5 +43,9 @@ local reply = {record.vote, record.claim, record.high, record.cluster, record.no
   math.max(redis.call('PTTL', QUARANTINE) + 1, 0), (time[1] or 0) * 1e6 + (time[2] or 0), events}
 if step == 'history' then
   reply[15], reply[16] = record.lineage, life and record.process == string.match(life, '^%w+') and 1 or 0
+  local memory = life and redis.pcall('INFO', 'memory')
+  if type(memory) == 'string' and string.find(memory, '%smaxmemory:[1-9]') then
+    reply[14] = events .. string.match(memory, '%smaxmemory:%d+') .. (string.match(memory, '%smaxmemory_policy:%S+') or '')
+  end
 end
 return reply
