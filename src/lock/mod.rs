@@ -49,6 +49,8 @@ pub use crate::lease::{
 };
 #[doc(hidden)]
 pub use crate::lease::{recorder, risk};
+#[doc(hidden)]
+pub use crate::net::address::is_this_machine;
 pub use crate::net::connector::{ByteStream, ConnectFuture, Connector};
 pub use crate::net::topology::{SentinelReport, regroup_urls};
 pub use crate::proto::connection::replication::Wait;

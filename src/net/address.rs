@@ -38,9 +38,29 @@ pub(crate) fn redis_url(url: &str) -> Result<ConnectionInfo, String> {
     url.into_connection_info().map_err(what)
 }
 
+/// Whether the host of a URL names this machine without a lookup.
+pub fn is_this_machine(host: &str) -> bool {
+    match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
+        Ok(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
+        Err(_) => host.trim_end_matches('.').rsplit('.').next() == Some("localhost"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn this_machine_has_several_names() {
+        for host in
+            ["localhost", "localhost.", "app.localhost", "127.0.0.2", "[::1]", "[::ffff:7f00:1]", "0.0.0.0"]
+        {
+            assert!(is_this_machine(host), "{host}");
+        }
+        for host in ["localhost.example", "notlocalhost", "10.0.0.1"] {
+            assert!(!is_this_machine(host), "{host}");
+        }
+    }
 
     #[test]
     fn special_characters_of_a_password_must_be_encoded() {

@@ -52,6 +52,11 @@ fn is_enabled(variable: impl Fn(&str) -> Option<String>) -> bool {
 fn client() -> Result<Client, Box<dyn std::error::Error>> {
     let timeout = setting(variable, "TIMEOUT").and_then(|millis| millis.trim().parse().ok());
     let mut builder = Client::builder().timeout(Duration::from_millis(timeout.unwrap_or(10_000)));
+    // reqwest would send the requests for this machine to `HTTP_PROXY` too. The default endpoint is on localhost.
+    let endpoint = setting(variable, "ENDPOINT").and_then(|url| reqwest::Url::parse(url.trim()).ok());
+    if endpoint.is_none_or(|url| url.host_str().is_some_and(redfence::lock::is_this_machine)) {
+        builder = builder.no_proxy();
+    }
     let is_encrypted = setting(variable, "ENDPOINT").is_some_and(|url| url.trim().starts_with("https"));
     if !is_encrypted {
         return Ok(builder.tls_certs_only([]).build()?);

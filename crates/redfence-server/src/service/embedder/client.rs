@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use redfence::lock::clock::{Clock, SystemClock};
+use redfence::lock::is_this_machine;
 use redfence::memory::checked_embedding;
 use reqwest::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::redirect::Policy;
@@ -122,6 +123,8 @@ impl Endpoint {
         let builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
         // Plain HTTP must work on a system without certificates.
         let builder = if url.scheme() == "https" { builder } else { builder.tls_certs_only([]) };
+        // reqwest would send the requests for this machine to `HTTP_PROXY` too.
+        let builder = if url.host_str().is_some_and(is_this_machine) { builder.no_proxy() } else { builder };
         let client = builder.build().map_err(transport_error)?;
         Ok(Self {
             client,
