@@ -119,6 +119,8 @@ mod disk;
 pub mod files;
 #[cfg(feature = "redis")]
 pub mod health;
+#[cfg(any(feature = "memory", all(unix, feature = "files")))]
+mod json_fields;
 #[cfg(feature = "redis")]
 mod lease;
 #[cfg(feature = "redis")]

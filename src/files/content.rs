@@ -5,10 +5,10 @@ use std::ops::{Deref, DerefMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::json_fields::dropped_field;
 use super::json_integers::Substitutes;
 use super::json_layout;
 use super::text::TextFormat;
+use crate::json_fields::dropped_field;
 
 /// The content of a file: `Vec<u8>` for its bytes, `String` for its text, or [`Json`].
 ///

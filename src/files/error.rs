@@ -34,13 +34,15 @@ pub enum FileError<E = Infallible> {
         problem: String,
     },
     /// Every attempt met another writer, or outlasted its lease.
-    #[error("no result was written to {}: each of {attempts} attempts met another writer or lost the lock", path.display())]
+    #[error("no result was written to {}: {}", path.display(), why_conflicts(*attempts, *is_open))]
     #[non_exhaustive]
     Conflicts {
         /// The file.
         path: PathBuf,
-        /// How often the function has run.
+        /// The number of attempts.
         attempts: u32,
+        /// Whether the last one has found the file open for writing.
+        is_open: bool,
     },
     /// The lease that was passed to [`under`](super::FileRequest::under) has ended.
     #[error("{} was not updated: the lease has ended", path.display())]
@@ -63,6 +65,14 @@ pub enum FileError<E = Infallible> {
     Work(E),
 }
 
+fn why_conflicts(attempts: u32, is_open: bool) -> String {
+    if is_open {
+        return "a process keeps it open for writing, and would lose what it writes later; close it there"
+            .to_owned();
+    }
+    format!("each of {attempts} attempts met another writer or lost the lock")
+}
+
 impl<E> FileError<E> {
     /// Separates the function's own error from the others.
     ///
@@ -74,7 +84,7 @@ impl<E> FileError<E> {
             Self::Acquire(error) => FileError::Acquire(error),
             Self::Io { path, action, source } => FileError::Io { path, action, source },
             Self::Format { path, problem } => FileError::Format { path, problem },
-            Self::Conflicts { path, attempts } => FileError::Conflicts { path, attempts },
+            Self::Conflicts { path, attempts, is_open } => FileError::Conflicts { path, attempts, is_open },
             Self::LeaseLost { path } => FileError::LeaseLost { path },
             Self::NotSynced { path, source } => FileError::NotSynced { path, source },
         })

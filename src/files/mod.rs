@@ -14,9 +14,9 @@
 mod acl;
 mod content;
 mod error;
-mod json_fields;
 mod json_integers;
 mod json_layout;
+mod read_lease;
 mod request;
 mod snapshot;
 mod target;

@@ -1,6 +1,5 @@
 //! The settings of one update, and the driver of its steps.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -169,7 +168,7 @@ impl FileRequest {
                     self.locks.clock().sleep(longest.mul_f64(self.locks.random_fraction())).await;
                     Event::Ready
                 }
-                Step::Done(outcome) => return conclude(outcome, path, result, writer.failure),
+                Step::Done(outcome) => return conclude(outcome, path, result, writer),
                 _ => {
                     writer = perform_file_steps(writer, asks_nodes).await?;
                     continue;
@@ -242,12 +241,14 @@ fn conclude<C, E>(
     outcome: Outcome,
     path: PathBuf,
     result: Option<Result<C, FileError<E>>>,
-    failure: Option<(&'static str, io::Error)>,
+    writer: Writer,
 ) -> Result<C, FileError<E>> {
-    match (outcome, failure) {
+    match (outcome, writer.failure) {
         (Outcome::NotSynced, Some((_, source))) => Err(FileError::NotSynced { path, source }),
         (_, Some((action, source))) => Err(FileError::Io { path, action, source }),
-        (Outcome::Conflicts, None) => Err(FileError::Conflicts { path, attempts: MAX_ATTEMPTS }),
+        (Outcome::Conflicts, None) => {
+            Err(FileError::Conflicts { path, attempts: MAX_ATTEMPTS, is_open: writer.was_open })
+        }
         (Outcome::LeaseLost, None) => Err(FileError::LeaseLost { path }),
         (_, None) => {
             let result = result.expect("the function or the acquisition has a result");

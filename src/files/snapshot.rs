@@ -11,6 +11,7 @@ use rustix::fs::{Access, OFlags};
 use xattr::FileExt;
 
 use super::acl::{self, Ownership};
+use super::read_lease::ReadLease;
 
 /// The attributes that a write in place would clear or recompute.
 const DERIVED_ATTRIBUTES: [&str; 3] = ["security.capability", "security.evm", "security.ima"];
@@ -23,15 +24,34 @@ pub(super) struct Snapshot {
     attributes: BTreeMap<OsString, Vec<u8>>,
 }
 
+/// A process has the file open for writing, so its content may be incomplete.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct OpenForWriting;
+
+/// `None` if the file does not exist.
+pub(super) fn open_for_reading(path: &Path) -> io::Result<Option<File>> {
+    // Opening a FIFO would wait for its writer.
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    match File::options().read(true).custom_flags(flags.bits().cast_signed()).open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
 impl Snapshot {
     /// `None` if the file does not exist.
     pub(super) fn read(path: &Path) -> io::Result<Option<Self>> {
-        // Opening a FIFO would wait for its writer.
-        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
-        let mut file = match File::options().read(true).custom_flags(flags.bits().cast_signed()).open(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened?,
-        };
+        open_for_reading(path)?.as_ref().map(Self::of).transpose()
+    }
+
+    /// Like [`read`](Self::read), but never in the middle of a save.
+    pub(super) fn read_saved(path: &Path) -> io::Result<Result<Option<Self>, OpenForWriting>> {
+        let Some(file) = open_for_reading(path)? else { return Ok(Ok(None)) };
+        let Some(_lease) = ReadLease::take(&file) else { return Ok(Err(OpenForWriting)) };
+        Ok(Ok(Some(Self::of(&file)?)))
+    }
+
+    fn of(mut file: &File) -> io::Result<Self> {
         let metadata = file.metadata()?;
         if !metadata.is_file() {
             return Err(io::Error::new(ErrorKind::InvalidInput, "it is not a regular file"));
@@ -42,12 +62,12 @@ impl Snapshot {
         }
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
-        Ok(Some(Self {
+        Ok(Self {
             content,
             mode: metadata.mode() & 0o7777,
             ownership: ownership_of(&metadata),
-            attributes: attributes_of(&file),
-        }))
+            attributes: attributes_of(file),
+        })
     }
 
     /// A rename needs only the right to write the directory, and would replace a protected file.

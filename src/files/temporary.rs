@@ -1,12 +1,13 @@
 //! The temporary file of one attempt, `.NAME.redfence-ID`. Python's `_files.attempt` uses the same names.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use super::snapshot::open_for_reading;
 use super::target::directory_of;
 use crate::lease::clock::random_bits;
 
@@ -46,6 +47,23 @@ impl Temporary {
         Ok(())
     }
 
+    /// Syncs the file, and keeps it open only for reading. After the rename, it would otherwise look like a save in
+    /// progress to every other writer. Returns false as [`rename`](Self::rename) does.
+    pub(super) fn finish(&mut self) -> io::Result<bool> {
+        self.file.sync_all()?;
+        let Some(reopened) = open_for_reading(&path_for(&self.target, &self.id))? else { return Ok(false) };
+        if !self.is_own(&reopened.metadata()?)? {
+            return Ok(false);
+        }
+        self.file = reopened;
+        Ok(true)
+    }
+
+    fn is_own(&self, named: &Metadata) -> io::Result<bool> {
+        let open = self.file.metadata()?;
+        Ok((named.dev(), named.ino()) == (open.dev(), open.ino()))
+    }
+
     /// Returns false if another writer has deleted it, or a tool such as Git has put a copy in its place.
     pub(super) fn rename(&self) -> io::Result<bool> {
         match self.rename_own() {
@@ -59,9 +77,7 @@ impl Temporary {
 
     fn rename_own(&self) -> io::Result<bool> {
         let path = path_for(&self.target, &self.id);
-        let open = self.file.metadata()?;
-        let named = path.symlink_metadata()?;
-        if (named.dev(), named.ino()) != (open.dev(), open.ino()) {
+        if !self.is_own(&path.symlink_metadata()?)? {
             return Ok(false);
         }
         fs::rename(path, &self.target).map(|()| true)

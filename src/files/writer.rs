@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use redfence_proto::memory::file::{Event, FileUpdate, Step};
 
-use super::snapshot::Snapshot;
+use super::snapshot::{OpenForWriting, Snapshot};
 use super::target::{check_resolved, directory_of};
 use super::temporary::Temporary;
 use crate::lease::Lease;
@@ -17,6 +17,8 @@ pub(super) struct Writer {
     pub(super) callers_leases: Vec<Lease>,
     /// What was being done when a step failed, and the cause.
     pub(super) failure: Option<(&'static str, io::Error)>,
+    /// Whether the latest read has found the file open for writing.
+    pub(super) was_open: bool,
     path: PathBuf,
     temporary: Option<Temporary>,
     old: Option<Snapshot>,
@@ -31,6 +33,7 @@ impl Writer {
             own_lease: None,
             callers_leases: Vec::new(),
             failure: None,
+            was_open: false,
             path,
             temporary: None,
             old: None,
@@ -52,13 +55,13 @@ impl Writer {
     pub(super) fn advance(&mut self) -> bool {
         let ready = |()| Event::Ready;
         let (action, result) = match self.update.step() {
-            Step::Read => ("read", self.read().map(ready)),
+            Step::Read => ("read", self.read()),
             Step::Create => ("create a temporary file beside", self.create().map(ready)),
             Step::Fence => {
                 ("delete the other temporary files of", self.temporary().delete_others().map(ready))
             }
             Step::Write => ("write", self.write().map(ready)),
-            Step::SyncFile => ("write", self.temporary().file.sync_all().map(ready)),
+            Step::SyncFile => ("write", self.finish().map(ready_or_conflict)),
             Step::Compare => ("read", self.compare()),
             Step::Rename => ("replace", self.temporary().rename().map(ready_or_conflict)),
             Step::SyncDirectory => {
@@ -78,10 +81,17 @@ impl Writer {
         true
     }
 
-    fn read(&mut self) -> io::Result<()> {
+    fn read(&mut self) -> io::Result<Event> {
         check_resolved(&self.path)?;
-        self.old = Snapshot::read(&self.path)?;
-        Ok(())
+        let Ok(old) = self.read_saved()? else { return Ok(Event::Conflict) };
+        self.old = old;
+        Ok(Event::Ready)
+    }
+
+    fn read_saved(&mut self) -> io::Result<Result<Option<Snapshot>, OpenForWriting>> {
+        let read = Snapshot::read_saved(&self.path)?;
+        self.was_open = read.is_err();
+        Ok(read)
     }
 
     fn create(&mut self) -> io::Result<()> {
@@ -98,8 +108,12 @@ impl Writer {
         old.copy_metadata_to(file)
     }
 
-    fn compare(&self) -> io::Result<Event> {
-        let is_unchanged = Snapshot::read(&self.path)? == self.old;
+    fn finish(&mut self) -> io::Result<bool> {
+        self.temporary.as_mut().expect("this step follows its creation").finish()
+    }
+
+    fn compare(&mut self) -> io::Result<Event> {
+        let is_unchanged = self.read_saved()?.is_ok_and(|current| current == self.old);
         match self.callers_leases.iter().all(Lease::is_held) {
             true => Ok(ready_or_conflict(is_unchanged && self.own_lease.as_ref().is_none_or(Lease::is_held))),
             false => Ok(Event::LeaseEnded),

@@ -89,6 +89,24 @@ async fn a_typed_update_runs_under_the_lock_that_its_caller_holds() {
 }
 
 #[tokio::test]
+async fn a_typed_update_refuses_to_drop_a_field() {
+    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    struct Plan {
+        step: u64,
+    }
+    let memory = SharedMemory::new(InProcessStore::default());
+    let whole = memory.json::<serde_json::Value>(KEY);
+    let stored = whole.update(|_| serde_json::json!({ "step": 1, "owner": "ada" })).await.unwrap();
+    let typed = memory.json::<Plan>(KEY);
+    let refused = typed.update(|_| Plan { step: 2 }).await;
+    assert!(
+        matches!(&refused, Err(UpdateError::Json { source, .. }) if source.to_string().contains(".owner"))
+    );
+    assert_eq!(typed.get().await.unwrap().unwrap().step, 1);
+    assert_eq!(whole.get().await.unwrap(), Some(stored));
+}
+
+#[tokio::test]
 async fn a_typed_update_that_fails_leaves_the_value() {
     let memory = SharedMemory::new(InProcessStore::default());
     let price = memory.json::<f64>("price");

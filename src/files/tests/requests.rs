@@ -74,3 +74,16 @@ async fn a_failed_or_dropped_update_leaves_no_file_and_no_lock() {
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
     assert_eq!(request.timeout(Duration::from_secs(100)).update(append).await.unwrap(), "x");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_file_that_is_being_saved_is_not_read() {
+    use std::io::Write;
+    let (locks, path, _servers) = set_up().await;
+    let mut saving = fs::File::create(&path).unwrap();
+    let refused = locks.file(&path).update(|_: Option<String>| unreachable!("the file is incomplete")).await;
+    assert!(matches!(refused, Err(FileError::Conflicts { is_open: true, .. })), "{refused:?}");
+    saving.write_all(b"saved").unwrap();
+    drop(saving);
+    assert_eq!(locks.file(&path).update(append).await.unwrap(), "savedx");
+}

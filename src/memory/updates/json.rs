@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{SharedMemory, Strategy, UpdateError};
+use crate::json_fields::dropped_field;
 use crate::memory::{Fence, Read};
 
 /// One key of a [`SharedMemory`] that holds a `T` as JSON, the Python client's format.
@@ -68,7 +69,7 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
     /// than once.
     ///
     /// # Errors
-    /// As [`SharedMemory::update`], and [`UpdateError::Json`].
+    /// As [`SharedMemory::update`], and [`UpdateError::Json`], also if the value has a field that `T` would drop.
     pub async fn update(&self, mut change: impl FnMut(Option<T>) -> T) -> Result<T, UpdateError> {
         self.try_update(|old| std::future::ready(Ok(change(old)))).await
     }
@@ -83,7 +84,7 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
     {
         let latest = &Mutex::new(None);
         let updated = self.update_bytes(|old| {
-            let working = old.map(|bytes| self.decode::<E>(&bytes)).transpose().map(&mut work);
+            let working = old.map(|bytes| self.decode_whole::<E>(&bytes)).transpose().map(&mut work);
             async move {
                 let new = working?.await.map_err(UpdateError::Work)?;
                 let bytes = serde_json::to_vec(&new).map_err(|error| self.json_error::<E>(error))?;
@@ -119,6 +120,22 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
 
     fn decode<E>(&self, bytes: &[u8]) -> Result<T, UpdateError<E>> {
         serde_json::from_slice(bytes).map_err(|error| self.json_error(error))
+    }
+
+    /// Refuses a value with a field that `T` would not write back.
+    fn decode_whole<E>(&self, bytes: &[u8]) -> Result<T, UpdateError<E>> {
+        let value = self.decode(bytes)?;
+        let invalid = |error| self.json_error(error);
+        let written = serde_json::to_vec(&value).map_err(invalid)?;
+        if written == bytes {
+            return Ok(value);
+        }
+        let stored = serde_json::from_slice(bytes).map_err(invalid)?;
+        let kept = serde_json::from_slice(&written).map_err(invalid)?;
+        let Some(field) = dropped_field::<T>(stored, kept) else { return Ok(value) };
+        let problem =
+            format!("the type would drop the field {field}; add it to the type, or use serde_json::Value");
+        Err(invalid(serde::de::Error::custom(problem)))
     }
 
     fn json_error<E>(&self, source: serde_json::Error) -> UpdateError<E> {

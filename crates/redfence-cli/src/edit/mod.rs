@@ -80,6 +80,9 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
             Exit::Lost,
             "the lock of the enclosing redfence run is lost or cannot be checked, so this edit was refused",
         )),
+        Err(Err(error @ FileError::Conflicts { is_open: true, .. })) => {
+            Err(Failure::new(Exit::NotAcquired, error.to_string()))
+        }
         Err(Err(error @ FileError::Conflicts { .. })) => {
             Err(Failure::new(Exit::NotAcquired, error.to_string())
                 .next("make sure that the command does not change the file itself, and try again"))

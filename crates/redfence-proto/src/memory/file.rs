@@ -4,6 +4,9 @@
 //! temporary file, deletes those of all other writers, and only then compares the file with what it has read. Of two
 //! overlapping attempts, one deletes the other's file or finds its result, so the lock only spares them the repetition.
 //!
+//! A program that saves in place empties the file first. So a read is a conflict while any process has the file open
+//! for writing.
+//!
 //! No temporary file exists while the caller's function runs, because a tool such as Git could replace it with a copy.
 //!
 //! A driver performs [`FileUpdate::step`] and passes the result to [`FileUpdate::handle`] until the step is
@@ -19,15 +22,15 @@ pub enum Step {
     Create,
     /// List the directory, and delete every other temporary file of this file.
     Fence,
-    /// Read the file.
+    /// Read the file, unless a process has it open for writing.
     Read,
     /// Run the caller's function on what was read.
     Compute,
     /// Write the result to the open temporary file.
     Write,
-    /// Sync the temporary file.
+    /// Sync the temporary file, and keep it open only for reading.
     SyncFile,
-    /// Check that the file's whole content is as it was read, and that every lease is valid.
+    /// Read the file in the same way. Check that its whole content is as before, and that every lease is valid.
     Compare,
     /// Check that the temporary name still leads to the open file, and then rename it to the file's name.
     Rename,
@@ -53,7 +56,8 @@ pub enum Event {
     Ready,
     /// The function returned the content unchanged.
     Kept,
-    /// The file has changed since the read, this attempt's lease has ended, or the temporary file is gone or replaced.
+    /// The file is open for writing or has changed since the read, this attempt's lease has ended, or the temporary
+    /// file is gone or replaced.
     Conflict,
     /// A lease of the caller has ended.
     LeaseEnded,
@@ -134,7 +138,7 @@ impl FileUpdate {
             (Step::Compare, Event::Ready) if self.is_kept => self.sync_before(Outcome::Kept),
             (Step::Compare, Event::Ready) => Step::Rename,
             (Step::Compare, Event::LeaseEnded) => self.discard_before(Step::Done(Outcome::LeaseLost)),
-            (Step::Compare | Step::Rename, Event::Conflict) => self.repeat(),
+            (Step::Read | Step::SyncFile | Step::Compare | Step::Rename, Event::Conflict) => self.repeat(),
             (Step::Rename, Event::Ready) => self.sync_before(Outcome::Applied),
             (Step::SyncDirectory, Event::Ready) => Step::Discard,
             (Step::SyncDirectory, _) if self.resume == Step::Done(Outcome::Applied) => {

@@ -19,12 +19,16 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         },
         Action::Delete(who, name) => format!("{} deletes temporary file {name}", client(who)),
         Action::Fault(who, Event::Kept) => format!("{}'s function changes nothing", client(who)),
+        Action::Fault(who, Event::Conflict) if before.writers[who].step() == Step::SyncFile => {
+            format!("{} cannot reopen its temporary file", client(who))
+        }
         Action::Fault(who, Event::Conflict) => format!("{} finds that its lease has ended", client(who)),
         Action::Fault(who, Event::LeaseEnded) => {
             format!("{} finds that its caller's lease has ended", client(who))
         }
         Action::Fault(who, _) => format!("{}'s step fails with an error", client(who)),
         Action::Kill(who) => format!("{} is killed", client(who)),
+        Action::Open => "an editor opens the file for writing, which empties it".to_owned(),
         Action::Edit => "an editor adds a line, and takes no lock".to_owned(),
         Action::Copy(name) => format!("a tool copies temporary file {name}"),
         Action::Remove(name) => format!("a tool deletes temporary file {name}"),
@@ -38,6 +42,7 @@ const fn performed(step: Step, has_failed: bool) -> &'static str {
         Step::Create if has_failed => "finds its temporary name in use",
         Step::Create => "creates its temporary file",
         Step::Fence => "ends its step of deleting the other temporary files",
+        Step::Read if has_failed => "finds the file open for writing",
         Step::Read => "reads the file",
         Step::Compute => "adds its line to what it has read",
         Step::Write => "writes the result",

@@ -16,11 +16,13 @@ const TRIPLES: FileModel = FileModel {
     attempts: 1,
     faults: 0,
     editor: Timing::Absent,
+    saves_in_place: false,
     tool: Timing::Absent,
     mutant: None,
 };
 const PAIRS: FileModel =
     FileModel { writers: 2, attempts: 2, faults: 2, editor: Timing::OutsideWindow, ..TRIPLES };
+const IN_PLACE: FileModel = FileModel { saves_in_place: true, faults: 1, ..PAIRS };
 const BESIDE_TOOL: FileModel =
     FileModel { writers: 2, attempts: 1, faults: 1, tool: Timing::OutsideWindow, ..TRIPLES };
 
@@ -46,6 +48,17 @@ pub(crate) fn entries() -> Vec<Entry> {
             &[],
         )
         .with_states(34_981),
+        entry(
+            ("file-saved-in-place", "no line is lost beside an editor that empties the file first"),
+            IN_PLACE,
+            &[],
+        )
+        .with_states(118_296),
+        entry(
+            ("file-reads-open-file", "a writer reads a file that an editor has just emptied"),
+            FileModel { writers: 1, attempts: 1, faults: 0, mutant: Some(Mutant::ReadsOpenFile), ..IN_PLACE },
+            &[NO_LOST_LINE],
+        ),
         entry(
             (
                 "file-git-window",
@@ -125,7 +138,7 @@ pub(crate) fn entries() -> Vec<Entry> {
 fn entry(title: (&'static str, &'static str), model: FileModel, violated: &[&'static str]) -> Entry {
     let system = adapt(model, |before, action, after| files::describe(before, *action, after));
     let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-    let FileModel { writers, attempts, faults, editor, tool, mutant } = model;
+    let FileModel { writers, attempts, faults, editor, tool, mutant, .. } = model;
     let editor = if editor == Timing::Absent { "" } else { "; an editor" };
     let tool = if tool == Timing::Absent { "" } else { "; a tool" };
     let assumptions_text = format!(

@@ -13,6 +13,8 @@ pub struct FileModel {
     pub faults: u8,
     /// When an editor adds a line without following the steps. Its window is between a comparison and a rename.
     pub editor: Timing,
+    /// Whether the editor empties the file and then writes it, instead of replacing it.
+    pub saves_in_place: bool,
     /// When a tool such as Git restores its copy of a temporary file, which it can make and delete at any time. Its
     /// window is between the check of a temporary name and the rename.
     pub tool: Timing,
@@ -50,6 +52,8 @@ pub enum Mutant {
     NoFileSync,
     /// The file is not compared before the rename.
     NoComparison,
+    /// A file that is open for writing is read like any other.
+    ReadsOpenFile,
     /// The temporary name is not checked before the rename.
     NoNameCheck,
     /// An update that changes nothing deletes no temporary file.
@@ -75,6 +79,8 @@ pub enum Action {
     CheckName(usize),
     /// The writer is killed.
     Kill(usize),
+    /// The editor opens the file for writing, which empties it.
+    Open,
     /// The editor saves the file.
     Edit,
     /// The tool copies the temporary file with this name.

@@ -27,6 +27,8 @@ pub struct State {
     pub(super) directory: Directory,
     pub(super) writers: Vec<Writer>,
     tool: Tool,
+    /// The inode that the editor has emptied. Its lines stand for those that the editor will write back.
+    open_inode: Option<usize>,
     faults: u8,
     /// The lines that writers have reported as written, or as already there.
     pub(super) acknowledged: Lines,
@@ -49,6 +51,7 @@ impl State {
             directory: Directory::new(FIRST_INODE),
             writers: (0..model.writers).map(|who| Writer::new(model, who)).collect(),
             tool: Tool::Idle,
+            open_inode: None,
             faults: 0,
             acknowledged: 0,
             has_editor_saved: false,
@@ -62,8 +65,10 @@ impl State {
             self.writer_actions(model, who, actions);
         }
         let is_window = self.writers.iter().any(|writer| writer.step() == Step::Rename);
-        if can_act(model.editor, is_window) && !self.has_editor_saved {
+        if self.open_inode.is_some() {
             actions.push(Action::Edit);
+        } else if can_act(model.editor, is_window) && !self.has_editor_saved {
+            actions.push(if model.saves_in_place { Action::Open } else { Action::Edit });
         }
         if model.tool != Timing::Absent {
             self.tool_actions(model, actions);
@@ -94,6 +99,10 @@ impl State {
         }
         if step == Step::Compute {
             actions.push(Action::Fault(who, Event::Kept));
+        }
+        // The temporary file cannot be reopened.
+        if step == Step::SyncFile && model.saves_in_place {
+            actions.push(Action::Fault(who, Event::Conflict));
         }
         if step == Step::Compare {
             actions.extend([Event::Conflict, Event::LeaseEnded].map(|event| Action::Fault(who, event)));
@@ -131,6 +140,14 @@ impl State {
                 self.faults += 1;
                 self.writers[who].is_killed = true;
             }
+            Action::Open => self.open_inode = Some(self.directory.file),
+            Action::Edit if model.saves_in_place => {
+                let open = self.open_inode.take().and_then(|inode| self.directory.inodes.get_mut(&inode));
+                if let Some(inode) = open {
+                    inode.lines = inode.lines.map(|lines| lines | EDITOR_LINE);
+                }
+                self.has_editor_saved = true;
+            }
             Action::Edit => {
                 let lines = self.directory.read().map(|lines| lines | EDITOR_LINE);
                 self.directory.inodes.insert(EDITOR_INODE, Inode { lines, is_synced: true });
@@ -150,11 +167,15 @@ impl State {
 
     fn perform(&mut self, model: &FileModel, who: usize) -> Event {
         let Writer { inode, name, read, .. } = self.writers[who];
-        let content = self.directory.read();
+        let is_open = self.open_inode == Some(self.directory.file);
+        let content = if is_open { Some(0) } else { self.directory.read() };
         let in_place = model.has_mutant(Mutant::NoTemporary);
         let written = if in_place { self.directory.file } else { inode };
         match self.writers[who].step() {
             Step::Acquire => self.acquire(who),
+            Step::Read | Step::Compare if is_open && !model.has_mutant(Mutant::ReadsOpenFile) => {
+                return Event::Conflict;
+            }
             Step::Read => self.writers[who].read = Some(content.unwrap_or(0)),
             Step::Compute if in_place => drop(self.directory.inodes.insert(written, Inode::default())),
             Step::Create => return self.create(model, who),

@@ -12,6 +12,7 @@ from typing import Any, get_args
 from .._files.attempt import FileAttempt
 from .._files.content import Format, decode, encode
 from .._files.enclosing_run import EnclosingRun, enclosing_run
+from .._files.read_lease import OpenForWriting
 from .._grant import Grant
 from .._leases.nesting import Nesting
 from .._memory.fencing import update_limit
@@ -44,6 +45,7 @@ class AsyncFileUpdate:
         self._path = os.path.realpath(path)
         self._change = change
         self._format: Format = format
+        self._was_open = False
 
     async def run(self, client: AsyncClientLike, lease: Grant | None, wait: float | None, ttl: float) -> Any:
         """Repeats the attempt until it is applied, and returns the function's last result."""
@@ -75,6 +77,8 @@ class AsyncFileUpdate:
                 return new
         _check(callers)
         why = f"each of {MAX_ATTEMPTS} attempts met another writer or lost the lock"
+        if self._was_open:
+            why = "a process keeps it open for writing, and would lose what it writes later; close it there"
         raise Conflict(f"no result was written to {self._path}: {why}")
 
     async def _attempt(self, client: AsyncClientLike, callers: list[Grant | EnclosingRun], own: Grant | None) -> Any:
@@ -87,20 +91,25 @@ class AsyncFileUpdate:
             old = attempt.read()
             return old, decode(self._path, old, self._format)
 
-        def prepare() -> None:
-            attempt.prepare(encode(self._path, new, old, self._format))
+        def prepare() -> bool:
+            return attempt.prepare(encode(self._path, new, old, self._format))
 
         def commit() -> bool:
             return attempt.commit(lambda: all(lease.held for lease in leases))
 
+        self._was_open = False
         try:
             old, value = await run_blocking(read)
             _computing.set((*enclosing, attempt))
             new = await settled(self._change(value))
-            await run_blocking(prepare)
+            if not await run_blocking(prepare):
+                return None
             for grant in callers:
                 await _confirm(client, grant)
             return new if await run_blocking(commit) else None
+        except OpenForWriting:
+            self._was_open = True
+            return None
         finally:
             _computing.set(enclosing)
             attempt.discard()

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
+from .._fork import in_forked_child
 from ..errors import Unknown
 from . import snapshot
 from .snapshot import Snapshot
@@ -19,9 +20,20 @@ from .snapshot import Snapshot
 INFIX = ".redfence-"
 TEMPORARY_NAME = re.compile(rf"{re.escape(INFIX)}([0-9a-f]{{32}})\Z")
 
+# A forked child that kept one of these descriptors would block every later update of the file.
+_open_for_writing: set[int] = set()
+
+
+def _close_inherited() -> None:
+    while _open_for_writing:
+        os.close(_open_for_writing.pop())
+
+
+in_forked_child(_close_inherited)
+
 
 class FileAttempt:
-    """Call `read`, `prepare` and `commit`, and in any case `discard`."""
+    """Call `read`, `prepare` and `commit`, and in any case `discard`. Reads can raise `OpenForWriting`."""
 
     def __init__(self, path: str) -> None:
         """`path` is resolved."""
@@ -41,16 +53,18 @@ class FileAttempt:
             self._old = snapshot.read(self.path)
         return self._old.content if self._old else None
 
-    def prepare(self, new: bytes) -> None:
-        """Fences out the other writers, and writes the temporary file."""
+    def prepare(self, new: bytes) -> bool:
+        """Fences out the other writers, and writes the temporary file. Returns false if that is gone or replaced."""
         self._is_kept = self._old is not None and self._old.content == new
         with self._step("create a temporary file beside"):
             self._create()
         with self._step("delete the other temporary files of"):
             self._delete_others()
-        if not self._is_kept:
-            with self._step("write"):
-                self._write(new)
+        if self._is_kept:
+            return True
+        with self._step("write"):
+            self._write(new)
+            return self._reopen()
 
     def commit(self, is_held: Callable[[], bool]) -> bool:
         """Returns false if another writer came first, or a lease has ended."""
@@ -78,9 +92,14 @@ class FileAttempt:
             # After a failure, the next update deletes it.
             with suppress(OSError):
                 os.unlink(self._temporary(self._id))
-            if self._descriptor is not None:
-                with suppress(OSError):
-                    os.close(self._descriptor)
+            with suppress(OSError):
+                self._close()
+
+    def _close(self) -> None:
+        descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            _open_for_writing.discard(descriptor)
+            os.close(descriptor)
 
     @contextmanager
     def _step(self, action: str) -> Iterator[None]:
@@ -98,6 +117,7 @@ class FileAttempt:
         # It gets the mode of an existing file later. The umask decides that of a new one.
         mode = 0o600 if self._old else 0o666
         self._descriptor = os.open(self._temporary(self._id), os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        _open_for_writing.add(self._descriptor)
 
     def _delete_others(self) -> None:
         """Tries each ID under this file's name. Only the file system knows which names are one file."""
@@ -114,6 +134,17 @@ class FileAttempt:
             self._old.check_writable(self.path)
             self._old.copy_metadata_to(self._descriptor)
         _sync(self._descriptor)
+
+    def _reopen(self) -> bool:
+        """Keeps the file open only for reading. After the rename, it would otherwise look like a save in progress."""
+        assert self._descriptor is not None
+        reopened = snapshot.open_for_reading(self._temporary(self._id))
+        if reopened is None:
+            return False
+        is_own = os.path.samestat(os.fstat(self._descriptor), os.fstat(reopened))
+        self._close()
+        self._descriptor = reopened
+        return is_own
 
     def _rename(self) -> bool:
         """Returns false if another writer has deleted the file, or a tool such as Git has put a copy in its place."""

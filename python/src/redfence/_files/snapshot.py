@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from . import acl
 from .acl import Ownership
+from .read_lease import read_lease
 
 # The attributes that a write in place would clear or recompute.
 DERIVED_ATTRIBUTES = {"security.capability", "security.evm", "security.ima"}
@@ -68,12 +69,19 @@ class Snapshot:
             raise PermissionError(errno.EACCES, problem)
 
 
-def read(path: str) -> Snapshot | None:
+def open_for_reading(path: str) -> int | None:
     """`None` if the file does not exist."""
     try:
         # Opening a FIFO would wait for its writer.
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     except FileNotFoundError:
+        return None
+
+
+def read(path: str) -> Snapshot | None:
+    """`None` if the file does not exist. Raises `OpenForWriting` in the middle of a save."""
+    descriptor = open_for_reading(path)
+    if descriptor is None:
         return None
     try:
         status = os.fstat(descriptor)
@@ -81,7 +89,7 @@ def read(path: str) -> Snapshot | None:
             raise OSError(errno.EINVAL, "it is not a regular file")
         if status.st_nlink > 1:
             raise OSError(errno.EINVAL, "it has hard links, which an update would separate; use symbolic links")
-        with open(descriptor, "rb", closefd=False) as file:
+        with read_lease(descriptor), open(descriptor, "rb", closefd=False) as file:
             content = file.read()
         return Snapshot(content, stat.S_IMODE(status.st_mode), _ownership_of(status), _attributes_of(descriptor))
     finally:

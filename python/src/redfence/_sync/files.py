@@ -14,6 +14,7 @@ from typing import Any, get_args
 from .._files.attempt import FileAttempt
 from .._files.content import Format, decode, encode
 from .._files.enclosing_run import EnclosingRun, enclosing_run
+from .._files.read_lease import OpenForWriting
 from .._grant import Grant
 from .._leases.nesting import Nesting
 from .._memory.fencing import update_limit
@@ -45,6 +46,7 @@ class FileUpdate:
         self._path = os.path.realpath(path)
         self._change = change
         self._format: Format = format
+        self._was_open = False
 
     def run(self, client: ClientLike, lease: Grant | None, wait: float | None, ttl: float) -> Any:
         """Repeats the attempt until it is applied, and returns the function's last result."""
@@ -76,6 +78,8 @@ class FileUpdate:
                 return new
         _check(callers)
         why = f"each of {MAX_ATTEMPTS} attempts met another writer or lost the lock"
+        if self._was_open:
+            why = "a process keeps it open for writing, and would lose what it writes later; close it there"
         raise Conflict(f"no result was written to {self._path}: {why}")
 
     def _attempt(self, client: ClientLike, callers: list[Grant | EnclosingRun], own: Grant | None) -> Any:
@@ -88,20 +92,25 @@ class FileUpdate:
             old = attempt.read()
             return old, decode(self._path, old, self._format)
 
-        def prepare() -> None:
-            attempt.prepare(encode(self._path, new, old, self._format))
+        def prepare() -> bool:
+            return attempt.prepare(encode(self._path, new, old, self._format))
 
         def commit() -> bool:
             return attempt.commit(lambda: all(lease.held for lease in leases))
 
+        self._was_open = False
         try:
             old, value = run_blocking(read)
             _computing.set((*enclosing, attempt))
             new = self._change(value)
-            run_blocking(prepare)
+            if not run_blocking(prepare):
+                return None
             for grant in callers:
                 _confirm(client, grant)
             return new if run_blocking(commit) else None
+        except OpenForWriting:
+            self._was_open = True
+            return None
         finally:
             _computing.set(enclosing)
             attempt.discard()

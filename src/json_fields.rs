@@ -15,7 +15,7 @@ type Field = Vec<String>;
 type Members = Map<String, Value>;
 
 /// The path of such a field, as in `.user.name`. `kept` is what `T` writes for `stored`.
-pub(super) fn dropped_field<T: Serialize + DeserializeOwned>(
+pub(crate) fn dropped_field<T: Serialize + DeserializeOwned>(
     mut stored: Value,
     kept: Value,
 ) -> Option<String> {
