@@ -53,8 +53,11 @@ impl Database {
         match self {
             Self::Sqlite(_) => format!("sqlite:file:{}?mode=ro", fixture.file().display()),
             Self::Postgres(_) => {
-                self.execute("CREATE USER onlooker; GRANT SELECT ON ALL TABLES IN SCHEMA public TO onlooker")
-                    .await;
+                self.execute(
+                    "CREATE USER onlooker; GRANT SELECT ON ALL TABLES IN SCHEMA public TO onlooker;
+                     GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO onlooker",
+                )
+                .await;
                 fixture.url(StoreKind::Postgres).replacen("tester@", "onlooker@", 1)
             }
         }

@@ -247,7 +247,10 @@ async fn bad_credentials_and_missing_permissions_are_denied(_: StoreKind) {
     // The user has no privileges on the store's tables.
     assert_permanent_error(&open(&format!("{LOCKED_USER}:right")).await, "access denied");
     client
-        .batch_execute(&format!("GRANT SELECT ON redfence_store, redfence_value TO {LOCKED_USER}"))
+        .batch_execute(&format!(
+            "GRANT SELECT ON redfence_store, redfence_value TO {LOCKED_USER};
+             GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO {LOCKED_USER}"
+        ))
         .await
         .expect("done");
     let reader = open(&format!("{LOCKED_USER}:right")).await.expect("it may look");
@@ -447,4 +450,31 @@ async fn the_error_of_emptied_or_dropped_tables_has_a_statement_that_repairs_the
     admin.batch_execute("ALTER SCHEMA public RENAME TO moved").await.expect("done");
     let error = repaired.ready().await.expect_err("no schema");
     assert!(!error_chain(&error).contains("DROP"), "the store is whole: {error:?}");
+}
+
+#[live(multi_thread, on = [StoreKind::Postgres])]
+async fn a_new_store_ignores_default_privileges(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let database = crate::database::Database::connect(&fixture, kind).await;
+    database
+        .execute(
+            "CREATE ROLE anon;
+             ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon;
+             ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO anon;
+             ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO anon;
+             CREATE TABLE redfence_of_the_user ()",
+        )
+        .await;
+    fixture.open().await.purge_history().await.expect("it adds its function");
+    database
+        .execute(
+            "DO $$ BEGIN
+               ASSERT to_regclass('redfence_value') IS NOT NULL;
+               ASSERT ARRAY(SELECT relname::text FROM pg_class WHERE relname LIKE 'redfence%' AND relkind IN ('r', 'S')
+                 AND has_table_privilege('anon', oid, 'SELECT, UPDATE')) = '{redfence_of_the_user}';
+               ASSERT NOT EXISTS (SELECT FROM pg_proc WHERE proname LIKE 'redfence%'
+                 AND has_function_privilege('anon', oid, 'EXECUTE'));
+             END $$",
+        )
+        .await;
 }

@@ -186,3 +186,19 @@ async fn in_memory_paths_are_refused(kind: StoreKind) {
     assert_eq!(write(&store, "k", set(b"x", 1)).await, applied(1));
     assert_eq!(read(&fixture.sqlite().await, "k").await, value_at(b"x", 1));
 }
+
+#[live(multi_thread, on = [StoreKind::Sqlite])]
+async fn a_new_file_is_private_and_an_existing_one_keeps_its_mode(_: StoreKind) {
+    use std::os::unix::fs::PermissionsExt;
+    let folder = tempfile::tempdir().expect("a folder");
+    let mode = |name: &str| folder.path().join(name).metadata().expect(name).permissions().mode() & 0o777;
+    std::fs::write(folder.path().join("prepared"), "").expect("a file");
+    std::fs::set_permissions(folder.path().join("prepared"), PermissionsExt::from_mode(0o660))
+        .expect("a mode");
+    for (scheme, name, expected) in [("", "new", 0o600), ("file:", "uri", 0o600), ("", "prepared", 0o660)] {
+        let url: StoreUrl =
+            format!("sqlite:{scheme}{}", folder.path().join(name).display()).parse().expect("a URL");
+        let _store = url.open(PREFIX).await.expect("a store");
+        assert_eq!([mode(name), mode(&format!("{name}-wal"))], [expected; 2], "{name}");
+    }
+}

@@ -1,4 +1,5 @@
-//! The privileges on the store's tables and functions: an upgrade keeps them, and a check finds the wrong ones.
+//! The privileges on the store's tables and functions: a new store grants none, an upgrade keeps them, and a check finds
+//! the wrong ones.
 //!
 //! `redfence_mark` must have no row security, because a hidden mark counts as absent, and an old token would pass.
 //! Only privileges protect it, so a role that row security shuts out of the store gets none on it.
@@ -17,6 +18,11 @@ const UNUSED_FUNCTIONS: [&str; 3] = ["redfence_lock", "redfence_read", "redfence
 /// A PL/pgSQL block that runs `statements`, and opens what they create to the roles that could use the store.
 pub(super) fn preserving(statements: &str) -> String {
     with_admission(include_str!("copy_privileges.sql")).replace("{statements}", statements)
+}
+
+/// A PL/pgSQL block that runs `statements`, and leaves what they create to its owner alone.
+pub(super) fn closing(statements: &str) -> String {
+    include_str!("close_privileges.sql").replace("{statements}", statements)
 }
 
 /// Warnings with the SQL that corrects each fault.

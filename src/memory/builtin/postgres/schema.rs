@@ -145,7 +145,7 @@ async fn migrate(client: &Client, begin: &str) -> Result<i64, Error> {
             continue;
         }
         let step = match found {
-            0 => step.to_owned(),
+            0 => format!("DO $migrate$ {} $migrate$", privileges::closing(step)),
             _ => format!("DO $migrate$ {} $migrate$", privileges::preserving(step)),
         };
         client

@@ -10,6 +10,7 @@ mod extension;
 mod fault;
 mod files;
 mod group;
+mod new_file;
 mod removed;
 mod rows;
 mod schema;

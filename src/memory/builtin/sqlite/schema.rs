@@ -7,7 +7,7 @@ use rusqlite::{Connection, Row, Transaction};
 
 use super::fault::{JobError, is_busy, open_error};
 use super::group::in_transaction;
-use super::{extension, removed};
+use super::{extension, new_file, removed};
 use crate::memory::builtin::upgrade;
 use crate::memory::store::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions};
@@ -27,7 +27,7 @@ pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<C
     if matches!(path.try_exists(), Ok(false)) && !path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
         options.check_migration_allowed(store, 0)?;
     }
-    let connection = Connection::open(path).map_err(|error| open_error(path, store, error))?;
+    let connection = new_file::open(path).map_err(|error| open_error(path, store, error))?;
     // Refuse paths such as `:memory:`, which name an in-memory or temporary database and would give each
     // connection a separate store.
     if !is_in_a_file(&connection)? {

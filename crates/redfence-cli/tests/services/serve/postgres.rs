@@ -33,6 +33,7 @@ fn a_role_that_may_only_read_is_reported_and_stays_ready() {
     assert_eq!(owner.get("/readyz").expect(200).json().get("store_read_only"), None);
 
     server.sql("CREATE ROLE reader LOGIN; GRANT SELECT ON ALL TABLES IN SCHEMA public TO reader");
+    server.sql("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO reader");
     let url = format!("postgres://reader@{}/postgres", server.addr());
     let reader = Daemon::start(&["--store", &url]);
     assert_eq!(reader.get("/readyz").expect(200).json()["store_read_only"], true);
