@@ -2,10 +2,12 @@
 
 use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt;
 use redfence::memory::dump::{self, DumpError, Import};
-use redfence::memory::{InProcessStore, Put, RESERVED, Store, new_operation};
-use redfence_testing::live;
+use redfence::memory::{Expiry, InProcessStore, Put, RESERVED, Store, new_operation};
+use redfence_testing::{DEADLINE, live, wait_until};
 
 use crate::case::{read, value_at};
 use crate::fixture::{Fixture, StoreKind};
@@ -226,5 +228,31 @@ async fn an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned(kind:
         }
         let exported = dump::export(store, "", io::sink(), drop).await.expect("no mark");
         assert_eq!(exported, if abandons { 500 } else { 5001 });
+    }
+}
+
+#[live(multi_thread, on = [StoreKind::InProcess])]
+async fn an_export_fails_after_a_change_but_not_after_an_expiry(_: StoreKind) {
+    let expiry = SystemTime::now() + Duration::from_millis(500);
+    let changes = [Some(Put::set("a", b"2")), Some(Put::set("0", b"new")), Some(Put::remove("a")), None];
+    for change in changes.into_iter().rev() {
+        let store = InProcessStore::default();
+        let puts = [Put::set("a", b"1"), Put::set("brief", b"1").expiry(Expiry::At(expiry))];
+        store.commit(&puts, new_operation()).await.expect("no fault");
+        let after_a_page = |_| match change {
+            Some(change) => {
+                drop(store.commit(&[change], new_operation()).now_or_never().expect("it never waits"))
+            }
+            None => wait_until(DEADLINE, || SystemTime::now() > expiry),
+        };
+        let mut out = Vec::new();
+        let exported = dump::export(&store, "", &mut out, after_a_page).await;
+        assert_eq!(
+            matches!(exported, Err(DumpError::Changed { .. })),
+            change.is_some(),
+            "{change:?}: {exported:?}"
+        );
+        assert_eq!(dump::import(&InProcessStore::default(), &out[..], drop).await.is_err(), change.is_some());
+        dump::export_allowing_changes(&store, "", io::sink(), after_a_page).await.expect("it accepts them");
     }
 }

@@ -22,7 +22,7 @@ Only put, import and upgrade create a missing store.
 Under redfence run, get and put use its fencing token if their own settings name its lock service.
 A put is then refused if the key has changed since the run read it.
 
-Exit codes: 1 no value or another version, 2 bad input, 69 store unavailable (nothing was written), \
+Exit codes: 1 no value, another version, or a change during an export, 2 bad input, 69 store unavailable (nothing was written), \
 74 output failed, 76 no answer (a write may have been applied), 78 the store refused, \
 79 the store refused the token of the enclosing run.")]
 pub(crate) struct MemoryArgs {
@@ -65,11 +65,14 @@ pub(super) enum Action {
     },
     /// Find values by words, by JSON fields or by the nearest embedding.
     Search(SearchArgs),
-    /// Write the store as JSON lines. Stop writers first: an export is not a snapshot.
+    /// Write the store as JSON lines. It fails if a value is written or removed meanwhile, so stop writers first.
     Export {
         /// The file to write, or - for stdout.
         #[arg(default_value = "-")]
         file: PathBuf,
+        /// Export a store that is in use. The dump can then have one half of a change of several keys.
+        #[arg(long)]
+        allow_changes: bool,
     },
     /// Read JSON lines or a JSON array, replacing existing keys.
     ///
@@ -191,7 +194,8 @@ pub(super) struct PutArgs {
     /// Read the value from this file, or from stdin with -.
     #[arg(long)]
     pub(super) file: Option<PathBuf>,
-    /// Write only if the key has this version; 0 if it was never written.
+    /// Write only if the key has this version; 0 if it was never written. The value keeps its expiry and its
+    /// embeddings, unless you give others.
     #[arg(long, value_name = "N")]
     pub(super) if_version: Option<u64>,
     /// Write only if the key has no value: it is new, removed or expired.

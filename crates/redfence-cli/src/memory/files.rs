@@ -29,16 +29,11 @@ trait Dump: Read + Seek + Send {}
 
 impl<T: Read + Seek + Send> Dump for T {}
 
-pub(super) async fn export(
-    global: &GlobalArgs,
-    store: &dyn Store,
-    prefix: &str,
-    path: &Path,
-) -> Result<(), Failure> {
+pub(super) async fn export(global: &GlobalArgs, export: Export<'_>, path: &Path) -> Result<(), Failure> {
     let to_stdout = path == Path::new("-");
     let exported = match to_stdout {
-        true => export_to(store, prefix, &mut io::stdout()).await,
-        false => export_file(store, prefix, path).await,
+        true => export.write_to(&mut io::stdout()).await,
+        false => export_file(export, path).await,
     };
     let records = match exported {
         Ok(records) => records,
@@ -48,6 +43,10 @@ pub(super) async fn export(
         }
         Err(error @ DumpError::Unfinished(_)) => {
             return Err(Failure::new(Exit::Configuration, error).next(FINISH_IMPORT));
+        }
+        Err(error @ DumpError::Changed { .. }) => {
+            let next = "stop the writers and repeat it, or accept their changes with --allow-changes";
+            return Err(Failure::new(Exit::Mismatch, error).next(next));
         }
         Err(error) => return Err(Failure::new(Exit::Internal, error)),
     };
@@ -71,14 +70,14 @@ pub(super) fn check_distinct(database: &Path, target: &Path) -> Result<(), Failu
 }
 
 /// Replaces a regular file only once the export is complete.
-async fn export_file(store: &dyn Store, prefix: &str, path: &Path) -> Result<u64, DumpError> {
+async fn export_file(export: Export<'_>, path: &Path) -> Result<u64, DumpError> {
     if path.symlink_metadata().is_ok_and(|existing| !existing.is_file()) {
-        return export_to(store, prefix, &mut File::create(path)?).await;
+        return export.write_to(&mut File::create(path)?).await;
     }
     let path = std::path::absolute(path)?;
     let directory = path.parent().unwrap_or(&path);
     let mut file = NamedTempFile::new_in(directory)?;
-    let records = export_to(store, prefix, &mut file).await?;
+    let records = export.write_to(&mut file).await?;
     file.as_file().sync_all()?;
     file.persist(&path).map_err(io::Error::from)?;
     // Windows cannot open a directory in this way, and a user may be allowed to write one but not to read it.
@@ -86,8 +85,21 @@ async fn export_file(store: &dyn Store, prefix: &str, path: &Path) -> Result<u64
     Ok(records)
 }
 
-async fn export_to(store: &dyn Store, prefix: &str, out: &mut (dyn Write + Send)) -> Result<u64, DumpError> {
-    dump::export(store, prefix, out, progress("written")).await
+/// What to export.
+#[derive(Clone, Copy)]
+pub(super) struct Export<'a> {
+    pub(super) store: &'a dyn Store,
+    pub(super) prefix: &'a str,
+    pub(super) allow_changes: bool,
+}
+
+impl Export<'_> {
+    async fn write_to(self, out: &mut (dyn Write + Send)) -> Result<u64, DumpError> {
+        if self.allow_changes {
+            return dump::export_allowing_changes(self.store, self.prefix, out, progress("written")).await;
+        }
+        dump::export(self.store, self.prefix, out, progress("written")).await
+    }
 }
 
 /// Imports a small dump in one transaction, and a large one in batches.

@@ -59,7 +59,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
     if let Some(timeout) = timeout {
         options = options.timeout(timeout);
     }
-    if let (StoreUrl::Sqlite(database), Action::Export { file }) = (&url, &action) {
+    if let (StoreUrl::Sqlite(database), Action::Export { file, .. }) = (&url, &action) {
         files::check_distinct(database, file)?;
     }
     let server = global
@@ -79,7 +79,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
             list(global, store, &prefix, after, limit.unwrap_or(usize::MAX)).await
         }
         Action::Search(args) => search(global, store, prefix, args).await,
-        Action::Export { file } => files::export(global, store, &prefix, &file).await,
+        Action::Export { file, allow_changes } => {
+            files::export(global, files::Export { store, prefix: &prefix, allow_changes }, &file).await
+        }
         Action::Import { file, atomic: false } => files::import(global, &opened, &file).await,
         Action::Import { file, atomic: true } => files::import_atomically(global, &opened, &file).await,
         Action::AbandonImport => files::abandon_import(global, store).await,
@@ -182,8 +184,17 @@ async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<()
         Some(file) => files::value(file)?,
         None => args.value.unwrap_or_default().into_bytes(),
     };
-    let (key, expiry) = (&args.key, args.ttl.map_or(Expiry::Never, Expiry::After));
-    let mut put = Put::set(key, &value).embeddings(&args.embedding).expiry(expiry);
+    let key = &args.key;
+    let mut put = Put::set(key, &value);
+    if args.if_version.is_some() {
+        put = put.keeping();
+    }
+    if !args.embedding.is_empty() {
+        put = put.embeddings(&args.embedding);
+    }
+    if let Some(ttl) = args.ttl {
+        put = put.expiry(Expiry::After(ttl));
+    }
     let fence = enclosing_fence(global, key);
     put.fence = fence.as_ref();
     put.expected = args.if_version;
@@ -225,10 +236,13 @@ async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<()
 #[cfg_attr(not(all(unix, feature = "serve")), allow(unused_variables))]
 async fn commit(global: &GlobalArgs, store: &dyn Store, put: Put<'_>) -> Result<Committed, StoreError> {
     #[cfg(all(unix, feature = "serve"))]
-    if let (Some(server), redfence::memory::Action::Set(value), redfence::memory::Embeddings::Set([])) =
-        (&global.store_server, put.action, put.embeddings)
+    if let (Some(server), redfence::memory::Action::Set(value)) = (&global.store_server, put.action)
+        && let Some(kept_version) = match put.embeddings {
+            redfence::memory::Embeddings::Keep => Some(put.expected),
+            redfence::memory::Embeddings::Set(given) => given.is_empty().then_some(None),
+        }
         && let embeddings = redfence_server::Embeddings::new(Some(crate::remote_store::embedder(server)))
-        && let Some(computed) = embeddings.optional(store, put.key, value, None).await?
+        && let Some(computed) = embeddings.optional(store, put.key, value, kept_version).await?
     {
         let (embedded, other) = computed.add_to(put, store);
         match store.commit(&Vec::from_iter([embedded].into_iter().chain(other)), new_operation()).await {

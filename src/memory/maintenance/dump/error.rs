@@ -37,4 +37,14 @@ pub enum DumpError {
     /// The store cannot be exported, because it may hold only a part of an imported dump.
     #[error("{0}, so an export could lack records")]
     Unfinished(UnfinishedImport),
+    /// The store changed during the export, which could therefore have one half of a change of several keys.
+    #[error("{} during the export, which could be inconsistent", describe_change(key.as_deref()))]
+    Changed {
+        /// A key that was written, or `None` after a removal.
+        key: Option<String>,
+    },
+}
+
+fn describe_change(key: Option<&str>) -> String {
+    key.map_or_else(|| "a value was removed".to_owned(), |key| format!("{key:?} was written"))
 }

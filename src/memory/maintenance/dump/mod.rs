@@ -18,9 +18,10 @@
 //!
 //! [`Import`] reads a dump of any size. [`import`] always uses one transaction.
 //!
-//! Recorded tokens, operation IDs, removed keys and the priorities of updates are not exported, and an export is
-//! not a snapshot. Stop all writers before moving a store.
+//! Recorded tokens, operation IDs, removed keys and the priorities of updates are not exported. An export fails if
+//! the store changes meanwhile, so stop all writers first.
 
+mod changes;
 mod error;
 mod importer;
 mod reader;
@@ -31,7 +32,8 @@ use std::io::{self, BufRead, Write};
 
 use super::removed_keys::is_note;
 use crate::memory::updates::priority::is_priority;
-use crate::memory::{EmbeddingSource, Query, RESERVED, Store};
+use crate::memory::{EmbeddingSource, Entry, Query, RESERVED, Store};
+use changes::Exported;
 pub use error::DumpError;
 pub use importer::Import;
 use record::{Marker, write_line, write_record};
@@ -40,43 +42,93 @@ pub use unfinished::{UnfinishedImport, unfinished_imports};
 /// Writes the entries under `prefix` and returns their number. The empty prefix includes
 /// [reserved](RESERVED) keys. `progress` receives the running total.
 ///
+/// A store has no snapshot, so this reads the entries a second time, and fails if one was written or removed.
+///
 /// # Errors
-/// [`DumpError::Io`], [`DumpError::Store`] or [`DumpError::Unfinished`]; the output is then incomplete.
+/// [`DumpError::Changed`], [`DumpError::Io`], [`DumpError::Store`] or [`DumpError::Unfinished`]; the output is then
+/// incomplete.
 pub async fn export(
     store: &dyn Store,
     prefix: &str,
     out: impl Write + Send,
-    mut progress: impl FnMut(u64) + Send,
+    progress: impl FnMut(u64) + Send,
 ) -> Result<u64, DumpError> {
-    let (mut out, mut count) = (io::BufWriter::new(out), 0);
+    write_dump(store, prefix, out, progress, Some(Exported::default())).await
+}
+
+/// Like [`export`], but accepts changes. The dump can then have one half of a change of several keys.
+///
+/// # Errors
+/// As [`export`], except for [`DumpError::Changed`].
+pub async fn export_allowing_changes(
+    store: &dyn Store,
+    prefix: &str,
+    out: impl Write + Send,
+    progress: impl FnMut(u64) + Send,
+) -> Result<u64, DumpError> {
+    write_dump(store, prefix, out, progress, None).await
+}
+
+async fn write_dump(
+    store: &dyn Store,
+    prefix: &str,
+    out: impl Write + Send,
+    mut progress: impl FnMut(u64) + Send,
+    mut exported: Option<Exported>,
+) -> Result<u64, DumpError> {
+    let mut out = io::BufWriter::new(out);
+    let mut count = 0;
     write_line(&mut out, &Marker::Begin)?;
     out.flush()?;
     check_finished(store).await?;
-    let model_key = EmbeddingSource::model_key();
-    let prefixes = if prefix.is_empty() { vec![prefix, RESERVED] } else { vec![prefix] };
-    for prefix in prefixes {
-        let mut query = Query { complete: true, ..Query::prefix(prefix).limit(1000).with_embeddings() };
-        loop {
-            let page = store.search(&query).await?;
-            let is_exported = |key: &str| !is_priority(key) && !is_note(key) && key != model_key;
-            for entry in page.entries.iter().filter(|entry| is_exported(&entry.key)) {
-                if let Some(import) = UnfinishedImport::from_key(&entry.key) {
-                    return Err(DumpError::Unfinished(import));
-                }
-                write_record(&mut out, entry)?;
-                count += 1;
+    for_each_page(store, Query::prefix(prefix).with_embeddings(), |entries| {
+        for entry in entries {
+            write_record(&mut out, entry)?;
+            if let Some(exported) = &mut exported {
+                exported.add(entry);
             }
-            progress(count);
-            match page.entries.last() {
-                Some(last) if page.more => query.after = Some(last.key.clone()),
-                _ => break,
-            }
+            count += 1;
         }
-    }
+        progress(count);
+        Ok(())
+    })
+    .await?;
     check_finished(store).await?;
+    if let Some(mut exported) = exported {
+        let compare = |entries: &[Entry]| entries.iter().try_for_each(|entry| exported.compare(entry));
+        for_each_page(store, Query::prefix(prefix), compare).await?;
+        exported.finish()?;
+    }
     write_line(&mut out, &Marker::End { records: count })?;
     out.flush()?;
     Ok(count)
+}
+
+/// Visits the entries of `query` that belong in a dump.
+async fn for_each_page(
+    store: &dyn Store,
+    query: Query,
+    mut visit: impl FnMut(&[Entry]) -> Result<(), DumpError> + Send,
+) -> Result<(), DumpError> {
+    let model_key = EmbeddingSource::model_key();
+    let prefixes = if query.prefix.is_empty() { vec!["", RESERVED] } else { vec![query.prefix.as_str()] };
+    for prefix in prefixes {
+        let mut query = Query { prefix: prefix.to_owned(), complete: true, ..query.clone() }.limit(1000);
+        loop {
+            let mut page = store.search(&query).await?;
+            query.after = page.entries.last().map(|last| last.key.clone());
+            page.entries.retain(|Entry { key, .. }| !is_priority(key) && !is_note(key) && *key != model_key);
+            if let Some(import) = page.entries.iter().find_map(|entry| UnfinishedImport::from_key(&entry.key))
+            {
+                return Err(DumpError::Unfinished(import));
+            }
+            visit(&page.entries)?;
+            if !page.more || query.after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn check_finished(store: &dyn Store) -> Result<(), DumpError> {
