@@ -7,6 +7,8 @@
 //! `commands` has the small commands. `run`, `edit`, `doctor`, `serve`, `mcp`, `memory`, `overview` and `agents` have
 //! modules of their own.
 
+#[cfg(any(feature = "serve", feature = "mcp"))]
+mod absent_store;
 mod agents;
 #[cfg(all(unix, feature = "serve"))]
 mod announcement;

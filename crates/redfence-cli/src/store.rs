@@ -104,24 +104,25 @@ pub(crate) fn of_backend(global: &GlobalArgs) -> Result<Option<(StoreUrl, StoreO
     options(&GlobalArgs { store_credentials, ..global.clone() }, &url).map(|options| Some((url, options)))
 }
 
-/// The store of a server: the given one, that of `--shared`, or the database of a PostgreSQL back end that it
-/// uses.
+/// The store of a server: the given one, that of `--shared`, the database of a PostgreSQL back end that it uses, or
+/// else `default`.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) fn of_server(
     global: &GlobalArgs,
     given: Option<StoreUrl>,
     locks: &redfence::DistributedLock,
-) -> Result<(StoreUrl, StoreOptions), Failure> {
+    default: Option<StoreUrl>,
+) -> Result<Option<(StoreUrl, StoreOptions)>, Failure> {
     let implied = global.store_url.as_deref().filter(|_| given.is_none()).map(crate::parse::store);
     let given = given.or(implied.transpose().map_err(|why| Failure::new(Exit::Usage, why))?);
     if given.is_none()
         && locks.backend_name() == "postgres"
         && let Some(store) = of_backend(global)?
     {
-        return Ok(store);
+        return Ok(Some(store));
     }
-    let url = given.unwrap_or(StoreUrl::InProcess);
-    options(global, &url).map(|options| (url, options))
+    let Some(url) = given.or(default) else { return Ok(None) };
+    options(global, &url).map(|options| Some((url, options)))
 }
 
 impl From<StoreError> for Failure {

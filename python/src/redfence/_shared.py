@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from ._deadline import now
-from ._server_log import log_migrations
+from ._server_log import repeat_warnings
 from ._settings import Settings
 from .errors import RedfenceError, Rejected, Unavailable, Unsupported, _Misconfigured
 from .server import PROGRAM_ADVICE, binary
@@ -128,7 +128,7 @@ class SharedServer:
                 else:
                     raise self._failure(process.wait(), said.strip())
                 report = json.loads(line)
-                log_migrations(report["log"])
+                repeat_warnings(report["log"])
                 yield report
             except BaseException:
                 process.kill()

@@ -11,10 +11,11 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 from ._fork import in_forked_child, this_process
-from ._server_log import log_migrations
+from ._server_log import repeat_warnings
 from ._settings import Nodes, Settings
 from .errors import RedfenceError
 
@@ -82,18 +83,21 @@ class Server:
         """Starts it with these Redis nodes and this store; see `redfence serve --help`.
 
         Without nodes it starts three of its own, and nobody else shares its locks. It listens on a socket that only
-        this user can open, unless `listen` names another address. On Windows, that is a loopback port, and `url`
-        contains its token. The defaults come from the environment unless `use_environment` is false,
+        this user can open, unless `listen` names another address. On Windows, that is a loopback port. On systems
+        other than Linux, the `url` of a port contains a token. The defaults come from the environment unless `use_environment` is false,
         as for `redfence.local`.
         """
         settings = Settings.of(nodes, store, restart_after_total_loss, use_environment)
+        settings = replace(settings, store=settings.store or "in-process")
         program = binary()
         self._creator = this_process()
         self._folder = _private_folder()
         private = "127.0.0.1:0" if sys.platform == "win32" else f"unix:{self._folder}/socket"
         command = [program, "serve", "--stop-with-stdin", "--listen", listen or private]
         command += settings.arguments() + ([] if settings.has_locks else ["--embedded", "3"])
-        token = secrets.token_hex(16) if sys.platform == "win32" and not listen else None
+        # Only Linux tells the server which user has connected to a port.
+        needs_token = sys.platform != "linux" and not (listen or private).startswith("unix:")
+        token = secrets.token_hex(16) if needs_token else None
         if token:
             command += _admitting_only(token, Path(self._folder, "tokens.json"))
         messages = Path(self._folder, "messages")
@@ -122,7 +126,7 @@ class Server:
             raise RedfenceError(f"redfence serve did not start: {said}")
         if token:
             self.url = self.url.replace("://", f"://:{token}@", 1)
-        log_migrations(messages.read_text(errors="replace"))
+        repeat_warnings(messages.read_text(errors="replace"))
 
     def stop(self) -> None:
         """Stops it. Locks that are still held end with their TTL. In a forked child the server is left running."""

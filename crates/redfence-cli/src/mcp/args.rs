@@ -12,8 +12,9 @@ use crate::parse::{duration, duration_text, store, ttl};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE, after_long_help = AFTER_HELP)]
 pub(crate) struct McpArgs {
-    /// Store for the shared memory: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB
-    /// [default: in-process]. With --shared or a PostgreSQL --backend, the default is their store.
+    /// Store for the shared memory: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB.
+    /// The default is that of --shared or of a PostgreSQL --backend, or in-process with --embedded. Without a store,
+    /// only the tools for locks and files work.
     #[arg(long, value_parser = store, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
     pub(super) store: Option<StoreUrl>,
     #[command(flatten)]

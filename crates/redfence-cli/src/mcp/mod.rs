@@ -8,13 +8,14 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::ConfigError;
-use redfence::memory::StoreUrl;
+use redfence::memory::{Store, StoreOptions, StoreUrl};
 use redfence_server::mcp::{Project, Terms, serve_stdio_for};
 
 pub(crate) use args::McpArgs;
 #[cfg(feature = "serve")]
 pub(crate) use args::Tools;
 
+use crate::absent_store::AbsentStore;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -38,26 +39,11 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
     }
     let (locks, is_embedded) = nodes::client_or_embedded(global, args.embedded, &clock).await?;
     nodes::refuse_unsupported(global, &locks).await?;
-    let (store_url, options) = crate::store::of_server(global, args.store, &locks)?;
-    let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
-    let store =
-        crate::store::open(global.store_server.as_ref(), &store_url, &redis_prefix, &options).await.map_err(
-            |error| Failure::new(Exit::Configuration, error).next(crate::store::advice(global, &store_url)),
-        )?;
-    if store_url == StoreUrl::InProcess {
-        note!("the shared memory is in this process only and is lost on exit; --store persists it");
-    }
-    match (!is_embedded, store_url != StoreUrl::InProcess) {
-        (true, false) if global.store_url.is_none() => note!(
-            "warning: the locks are shared, but the memory is private to this process; pass --store or set \
-             REDFENCE_STORE (in-process if you use only locks)"
-        ),
-        (false, true) => note!(
-            "warning: the memory is shared, but the locks are private to this process, so two agents can hold one \
-             lock; use --shared NAME or --nodes instead of embedded nodes"
-        ),
-        _ => {}
-    }
+    let default = is_embedded.then_some(StoreUrl::InProcess);
+    let store = match crate::store::of_server(global, args.store, &locks, default)? {
+        Some((url, options)) => open_store(global, &url, &options, is_embedded).await?,
+        None => Arc::new(AbsentStore),
+    };
     crate::store::warn_of_imports(&*store).await;
     let health = redfence::health::HealthCheck::new(locks.clone()).with_store(&store);
     probes::start(health, State::Running);
@@ -72,6 +58,27 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
             Err(Failure::new(Exit::Usage, error as Box<dyn std::error::Error>).next(next))
         }
     }
+}
+
+async fn open_store(
+    global: &GlobalArgs,
+    url: &StoreUrl,
+    options: &StoreOptions,
+    has_private_locks: bool,
+) -> Result<Arc<dyn Store>, Failure> {
+    let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
+    let opened = crate::store::open(global.store_server.as_ref(), url, &redis_prefix, options).await;
+    let store = opened
+        .map_err(|error| Failure::new(Exit::Configuration, error).next(crate::store::advice(global, url)))?;
+    if *url == StoreUrl::InProcess {
+        note!("the shared memory is in this process only and is lost on exit; --store persists it");
+    } else if has_private_locks {
+        note!(
+            "warning: the memory is shared, but the locks are private to this process, so two agents can hold one \
+             lock; use --shared NAME or --nodes instead of embedded nodes"
+        );
+    }
+    Ok(store)
 }
 
 fn project(args: &McpArgs) -> Result<Option<Project>, Failure> {

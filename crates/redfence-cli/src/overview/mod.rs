@@ -49,7 +49,8 @@ struct Report<'a> {
 
 pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit, Failure> {
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
-    let (url, options) = store::of_server(global, args.store, &locks)?;
+    let (url, options) = store::of_server(global, args.store, &locks, None)?
+        .unwrap_or((StoreUrl::InProcess, StoreOptions::default()));
     let store = open_store(global, &url, options, args.open).await?;
     let health = store.iter().fold(HealthCheck::new(locks.clone()), HealthCheck::with_store);
     if args.open {

@@ -23,20 +23,24 @@ pub(crate) struct ServeArgs {
     /// on exit. For testing and notebooks.
     #[arg(long, value_name = "N")]
     pub(super) embedded: Option<usize>,
-    /// Keep the locks in this directory instead of using --nodes. They survive a restart, but only this
-    /// server can use them.
+    /// Keep the locks in this directory instead of using --nodes, and by default the memory too. They survive a
+    /// restart, but only this server can use the locks.
     #[arg(long, value_name = "DIR", conflicts_with = "embedded")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Store for the shared memory: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB
-    /// [default: in-process]. With a PostgreSQL --backend, the default is that database.
+    /// Store for the shared memory: in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB.
+    /// The default is a file in --data-dir, the database of a PostgreSQL --backend, or in-process with --embedded.
+    /// Without a store, only locks work.
     #[arg(long, value_parser = store, env = "REDFENCE_STORE", hide_env_values = true, value_name = "URL")]
     pub(super) store: Option<StoreUrl>,
     #[command(flatten)]
     pub(super) embeddings: crate::embeddings::EmbeddingsArgs,
-    /// File with the bearer tokens of the clients, as JSON. Without it, any client that can connect may
-    /// lock, read and write.
+    /// File with the bearer tokens of the clients, as JSON. Without it, a port admits only this user and
+    /// root, who may lock, read and write.
     #[arg(long, value_name = "FILE")]
     pub(super) tokens: Option<PathBuf>,
+    /// Without --tokens, admit every user of this machine on a port. Systems other than Linux need one of the two.
+    #[arg(long, conflicts_with = "tokens")]
+    pub(super) allow_local_users: bool,
     /// Certificate chain of this server, in PEM.
     #[arg(long, value_name = "FILE", requires = "tls_key", hide_short_help = true)]
     pub(super) tls_certificate: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! `--data-dir`: one durable lock node inside the server's process.
+//! `--data-dir`: one durable lock node inside the server's process, and by default its store.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use redfence::DistributedLock;
 use redfence::lock::clock::Clock;
 use redfence::lock::{Connector, FirstStart};
+use redfence::memory::StoreUrl;
 use redfence::node::NodeOptions;
 
 use super::durable_node::DurableNode;
@@ -17,6 +18,11 @@ use crate::nodes;
 
 /// The node's name in messages. Nothing is looked up or opened at this address.
 const ADDRESS: &str = "redis://data-dir:0";
+
+/// A shared server keeps its memory under the same name.
+pub(super) fn store(folder: &Path) -> StoreUrl {
+    StoreUrl::Sqlite(Path::new(".").join(folder).join("memory.sqlite"))
+}
 
 /// Starts the node. Returns a lock client and a connector for it.
 pub(super) async fn open(

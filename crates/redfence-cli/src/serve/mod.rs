@@ -16,7 +16,9 @@ use tokio::io::AsyncReadExt;
 
 pub(crate) use args::ServeArgs;
 
+use crate::absent_store::AbsentStore;
 use crate::deferred_store::DeferredStore;
+use crate::embeddings::EmbeddingsArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -41,6 +43,10 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
         )?),
         None => None,
     };
+    #[cfg(unix)]
+    let is_started_by_client = args.stop_with_stdin || shared.is_some();
+    #[cfg(not(unix))]
+    let is_started_by_client = args.stop_with_stdin;
     let server = bind(&args).await?;
     probes::set(State::NotReady);
     #[cfg(unix)]
@@ -60,18 +66,25 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
             (locks, None, is_embedded)
         }
     };
-    let (store_url, store_options) = crate::store::of_server(global, args.store.clone(), &locks)?;
+    let default_store = match &args.data_dir {
+        Some(folder) => Some(data_dir::store(folder)),
+        None => is_embedded.then_some(StoreUrl::InProcess),
+    };
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
-    let store =
-        DeferredStore::new(global.store_server.clone(), store_url.clone(), redis_prefix, store_options);
-    // Embedded nodes start empty, so there is no lease to continue.
-    let outlasts_outage = !is_embedded;
-    if store_url == StoreUrl::InProcess {
+    let store = crate::store::of_server(global, args.store.clone(), &locks, default_store)?
+        .map(|(url, options)| DeferredStore::new(global.store_server.clone(), url, redis_prefix, options));
+    let served: Arc<dyn Store> = match &store {
+        Some(store) => Arc::<DeferredStore>::clone(store),
+        None => Arc::new(AbsentStore),
+    };
+    let is_in_process = store.as_ref().is_some_and(|store| *store.url() == StoreUrl::InProcess);
+    if is_in_process {
         note!("the shared memory is in this process only and is lost on exit; --store persists it");
     }
     let mut options = Options::default();
     // The other stores work on a thread of their own, or in another process.
-    options.store_may_block = store_url == StoreUrl::InProcess;
+    options.store_may_block = is_in_process;
+    options.store_in_overview = store.is_some();
     options.max_leases = args.max_leases;
     options.max_ttl = args.max_ttl;
     options.max_hold = args.max_hold.unwrap_or(options.max_hold);
@@ -85,14 +98,12 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
     options.join_trace.replace(telemetry::join_trace);
     options.hosts = args.allow_host;
     options.metrics = metrics;
-    let served: Arc<dyn Store> = Arc::<DeferredStore>::clone(&store);
     let health = HealthCheck::new(locks.clone()).with_store(&served);
     options.health = Some(health.clone());
     probes::start(health, State::Running);
-    options.embedder = args.embeddings.shared_embedder(global, &*store).await?;
+    options.embedder = args.embeddings.shared_embedder(global, &*served).await?;
     #[cfg(unix)]
-    let store_service =
-        Arc::new(crate::remote_store::StoreService::new(Arc::<DeferredStore>::downgrade(&store)));
+    let store_service = Arc::new(crate::remote_store::StoreService::new(Arc::downgrade(&served)));
     #[cfg(unix)]
     if shared.is_some() {
         options.embedder = Some(redfence_server::Embedder::delegating(store_service.clone()));
@@ -104,24 +115,19 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
     // The server handles heartbeats during these checks: an unreachable store can take longer than a TTL to
     // time out.
     let startup_locks = locks.clone();
+    // A Python client repeats the warnings that its server has logged by then.
+    let checks_nodes_first = !is_embedded && args.data_dir.is_none() && is_started_by_client;
     let serving = async {
-        let (supported, opened) =
-            tokio::join!(nodes::refuse_unsupported(global, &startup_locks), store.open());
+        let opening = async {
+            let Some(store) = &store else { return Ok(()) };
+            // Embedded nodes start empty, so there is no lease to continue through an outage.
+            open_store(global, store, &args.embeddings, !is_embedded).await
+        };
+        let (supported, opened) = tokio::join!(nodes::refuse_unsupported(global, &startup_locks), opening);
         supported?;
-        match opened {
-            // Only now is it known whether PostgreSQL has pgvector.
-            Ok(()) => {
-                args.embeddings.embedder(&*store)?;
-                crate::store::warn_of_imports(&*store).await;
-            }
-            Err(error) if error.is_retryable() && outlasts_outage => {
-                note!("serving only locks until the store is available: {}", error.with_causes());
-                tokio::spawn(Arc::clone(&store).retry_until_open());
-            }
-            Err(error) => {
-                let failure = Failure::new(Exit::Configuration, error.with_causes());
-                return Err(failure.next(crate::store::advice(global, &store_url)));
-            }
+        opened?;
+        if checks_nodes_first {
+            startup_locks.drain(global.node_timeout).await;
         }
         #[cfg(unix)]
         if let Some(shared) = &mut shared {
@@ -151,6 +157,30 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
     outcome
 }
 
+async fn open_store(
+    global: &GlobalArgs,
+    store: &Arc<DeferredStore>,
+    embeddings: &EmbeddingsArgs,
+    outlasts_outage: bool,
+) -> Result<(), Failure> {
+    match store.open().await {
+        // Only now is it known whether PostgreSQL has pgvector.
+        Ok(()) => {
+            embeddings.embedder(&**store)?;
+            crate::store::warn_of_imports(&**store).await;
+        }
+        Err(error) if error.is_retryable() && outlasts_outage => {
+            note!("serving only locks until the store is available: {}", error.with_causes());
+            tokio::spawn(Arc::clone(store).retry_until_open());
+        }
+        Err(error) => {
+            let failure = Failure::new(Exit::Configuration, error.with_causes());
+            return Err(failure.next(crate::store::advice(global, store.url())));
+        }
+    }
+    Ok(())
+}
+
 async fn bind(args: &ServeArgs) -> Result<Server, Failure> {
     if args.socket_mode.is_some() && matches!(args.listen, Address::Tcp(_)) {
         return Err(Failure::new(Exit::Usage, "--socket-mode needs --listen unix:PATH"));
@@ -158,6 +188,7 @@ async fn bind(args: &ServeArgs) -> Result<Server, Failure> {
     let mut options = BindOptions::default();
     options.socket_mode = args.socket_mode.unwrap_or(options.socket_mode);
     options.behind_tls_proxy = args.behind_tls_proxy;
+    options.allow_local_users = args.allow_local_users;
     let tls = args.tls_certificate.as_deref().zip(args.tls_key.as_deref());
     Ok(Server::bind_with(&args.listen, args.tokens.as_deref(), tls, options).await?)
 }
@@ -209,6 +240,9 @@ impl From<StartError> for Failure {
             StartError::Unprotected(_) => {
                 "give --tokens and --tls-certificate, or listen on 127.0.0.1 or on a Unix socket; \
                  behind a service mesh, --behind-tls-proxy replaces the certificate"
+            }
+            StartError::UnknownUsers(_) => {
+                "give --tokens, listen on a Unix socket, or admit every user of this machine with --allow-local-users"
             }
             _ => "see redfence serve --help",
         };

@@ -40,7 +40,7 @@ struct Report<'a> {
     clients: PathBuf,
     guard: Option<&'a Path>,
     workers: Option<PathBuf>,
-    /// The log of a server that this command has started.
+    /// The log of a server that this command has started, or else its warnings about settings.
     log: String,
     warnings: Vec<String>,
     /// What to do about a server of an older release.
@@ -63,6 +63,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: AttachArgs) -> Result<Exit, F
         configure(&mut waiter, &handle).arg("--upgrade").stderr(Stdio::null());
         waiter.status().await.map_err(|error| handle.paths.file_error(error))?;
     }
+    let log = handle.paths.read(files::LOG);
     let report = Report {
         schema: "redfence.attach/1",
         socket: &server.socket,
@@ -71,13 +72,19 @@ pub(crate) async fn run(global: &GlobalArgs, args: AttachArgs) -> Result<Exit, F
         clients: handle.paths.file(files::CLIENTS),
         guard: handle.guard.as_ref().map(|(path, _)| path.as_path()),
         workers: handle.paths.workers_directory().filter(|path| path.is_dir()),
-        log: if server.is_new { handle.paths.read(files::LOG) } else { String::new() },
+        log: if server.is_new { log } else { warnings_about_settings(&log) },
         warnings,
         outdated: upgrade::advice(&handle, &server),
     };
     output::line(serde_json::to_string(&report).map_err(|error| handle.paths.file_error(error))?);
     let _ = std::io::stdin().lock().read_line(&mut String::new());
     Ok(Exit::Ok)
+}
+
+fn warnings_about_settings(log: &str) -> String {
+    let is_one =
+        |line: &&str| line.contains(" redfence::risk: ") || line.contains(" redfence::memory::health: ");
+    log.lines().filter(is_one).collect::<Vec<_>>().join("\n")
 }
 
 async fn replace_when_due(global: &GlobalArgs, paths: ServerPaths, held: Option<&str>) -> Result<(), Error> {

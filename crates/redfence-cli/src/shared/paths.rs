@@ -75,7 +75,7 @@ impl ServerPaths {
             Ok(()) => ErrorKind::PermissionDenied.into(),
             Err(error) => error,
         };
-        // A full disk is temporary, and no reason to keep the data elsewhere.
+        // A full disk is temporary, and no reason to run the server elsewhere.
         let is_permanent = matches!(
             error.kind(),
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory
@@ -83,7 +83,9 @@ impl ServerPaths {
         let created = |root: &&str| {
             Some(private_directory(root, true).ok()?.join(&leaf)).filter(|path| make_directory(path).is_ok())
         };
-        let fallback = roots.iter().filter(|_| is_permanent).find_map(created);
+        // The system cleans those directories, so none may receive locks or memory.
+        let may_fall_back = is_permanent && settings.is_stateless();
+        let fallback = if may_fall_back { roots.iter().find_map(created) } else { None };
         fallback.map(paths).ok_or_else(|| Error::Files(requested.clone(), error))
     }
 
@@ -132,8 +134,8 @@ impl ServerPaths {
         let (requested, mut warnings) = (self.requested.display(), Vec::new());
         if self.directory != self.requested && !settings.is_stateless() {
             warnings.push(format!(
-                "{requested} could not be created, so the locks and the memory are in {}, which the system may \
-                 clean; to keep them, use a writable directory (--shared PATH, or directory= in Python)",
+                "{requested} could not be created, so an earlier release has put the locks and the memory in {}, \
+                 which the system may clean; move that directory, and name it with --shared PATH, or directory= in Python",
                 self.directory.display()
             ));
         }

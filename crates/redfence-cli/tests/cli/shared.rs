@@ -105,7 +105,6 @@ fn mcp_warns_when_only_half_is_shared() {
         .expect_stderr("the locks are private to this process");
     assert!(file.exists());
     let nodes = ["--nodes", &url, "--allow-weak-quorum"];
-    run(&[], &nodes).expect_stderr("the memory is private to this process");
     assert!(!run(&[("REDFENCE_STORE", &store)], &nodes).stderr.contains("private"));
     run(&[("REDFENCE_NODES", &url)], &["--shared=app"])
         .expect_stderr("the memory is private to this machine");

@@ -1,4 +1,4 @@
-//! Authenticates clients by bearer token, and checks the `Host` and `Origin` headers.
+//! Authenticates clients by bearer token or by their user, and checks the `Host` and `Origin` headers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -9,6 +9,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use subtle::ConstantTimeEq;
 
+use super::connections::Connection;
 use super::problem::Problem;
 use super::tokens::ClientConfig;
 use crate::service::client::Client;
@@ -91,6 +92,12 @@ pub(super) async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
+    if request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.is_stranger) {
+        return Err(Problem::forbidden(
+            "this server admits only its own user and root; for other users, start it with --tokens or \
+             --allow-local-users",
+        ));
+    }
     let client = access.client(request.headers())?;
     request.extensions_mut().insert(client);
     Ok(next.run(request).await)

@@ -34,6 +34,8 @@ pub(super) struct Connection {
     connections: Arc<Connections>,
     id: u64,
     idle_since: AtomicU64,
+    /// Whether it is that of a local user whom the server does not admit.
+    pub(super) is_stranger: bool,
     /// Cancelled to close the connection at once.
     pub(super) close: CancellationToken,
     _slot: OwnedSemaphorePermit,
@@ -49,7 +51,7 @@ impl Connections {
     }
 
     /// Makes room for one more connection.
-    pub(super) async fn admit(self: &Arc<Self>) -> Arc<Connection> {
+    pub(super) async fn admit(self: &Arc<Self>, is_stranger: bool) -> Arc<Connection> {
         let slot = loop {
             if self.slots.available_permits() == 0 {
                 self.close_oldest();
@@ -65,6 +67,7 @@ impl Connections {
             connections: Arc::clone(self),
             id: self.opened.fetch_add(1, Ordering::Relaxed),
             idle_since: AtomicU64::new(0),
+            is_stranger,
             close: CancellationToken::new(),
             _slot: slot,
         });

@@ -37,4 +37,9 @@ pub enum StartError {
     /// The address is not local, and tokens or TLS are not configured.
     #[error("{0} can be reached from other machines")]
     Unprotected(Address),
+    /// No tokens are configured, and the system does not name the user of a TCP connection.
+    #[error(
+        "every user of this machine could use {0}, because this system does not name the user of a connection"
+    )]
+    UnknownUsers(Address),
 }

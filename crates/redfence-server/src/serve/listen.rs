@@ -24,6 +24,7 @@ use tower::ServiceExt;
 use super::address::Address;
 use super::connections::{Connection, Connections};
 use super::error::StartError;
+use super::peer;
 
 /// How long a client may take for the head of a request, and how long a connection may be idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,11 +51,14 @@ pub struct BindOptions {
     /// A proxy or a service mesh encrypts the traffic from other machines, so the server needs tokens but no
     /// certificate. Default: false.
     pub behind_tls_proxy: bool,
+    /// Without tokens, a port admits every user of this machine, instead of only root and the server's own. Default:
+    /// false.
+    pub allow_local_users: bool,
 }
 
 impl Default for BindOptions {
     fn default() -> Self {
-        Self { socket_mode: 0o600, behind_tls_proxy: false }
+        Self { socket_mode: 0o600, behind_tls_proxy: false, allow_local_users: false }
     }
 }
 
@@ -94,6 +98,17 @@ impl Listener {
         }
     }
 
+    /// False for a port on a system that does not name the users of connections.
+    pub(super) fn can_restrict_users(&self) -> bool {
+        match self {
+            Self::Tcp(listener) => {
+                listener.local_addr().is_ok_and(|address| peer::can_be_named(address.ip()))
+            }
+            #[cfg(unix)]
+            Self::Unix(..) => true,
+        }
+    }
+
     /// The URL for clients; for a Unix socket the address as it is given with `--listen`.
     pub(super) fn url(&self, tls: bool) -> String {
         match self {
@@ -113,6 +128,7 @@ impl Listener {
         app: Router,
         tls: Option<TlsAcceptor>,
         connections: Arc<Connections>,
+        restricts_users: bool,
         stop: CancellationToken,
     ) {
         let tasks = TaskTracker::new();
@@ -125,7 +141,8 @@ impl Listener {
                     continue;
                 }
             };
-            let (state, app, stop) = (connections.admit().await, app.clone(), stop.clone());
+            let is_stranger = restricts_users && !stream.is_of_own_user();
+            let (state, app, stop) = (connections.admit(is_stranger).await, app.clone(), stop.clone());
             let close = state.close.clone();
             let serving: Pin<Box<dyn Future<Output = ()> + Send>> = match (stream, tls.clone()) {
                 (Stream::Tcp(stream), None) => Box::pin(connection(stream, state, app, stop)),
@@ -165,6 +182,22 @@ enum Stream {
     Tcp(tokio::net::TcpStream),
     #[cfg(unix)]
     Unix(tokio::net::UnixStream),
+}
+
+impl Stream {
+    /// The mode of a Unix socket has already decided.
+    fn is_of_own_user(&self) -> bool {
+        match self {
+            Self::Tcp(stream) => {
+                let ask = || peer::is_own(stream.peer_addr()?, stream.local_addr()?);
+                ask()
+                    .inspect_err(|error| tracing::debug!(%error, "a connection has no user"))
+                    .unwrap_or(false)
+            }
+            #[cfg(unix)]
+            Self::Unix(_) => true,
+        }
+    }
 }
 
 async fn connection(

@@ -31,6 +31,7 @@ mod listen;
 mod observe;
 mod observers;
 mod parked;
+mod peer;
 mod portable;
 mod problem;
 mod release;
@@ -147,12 +148,14 @@ pub struct Server {
     access: Access,
     tls: Option<TlsAcceptor>,
     listener: Listener,
+    restricts_users: bool,
     reloader: Reloader,
 }
 
 impl Server {
     /// Binds `address`. `tokens` is the JSON file of bearer tokens; `tls` is the pair of PEM files with
-    /// the certificate chain and its key. An address that other machines can reach requires both.
+    /// the certificate chain and its key. An address that other machines can reach requires both. Without tokens,
+    /// a port admits only root and this process's user.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -181,7 +184,11 @@ impl Server {
         if !is_protected && (options.behind_tls_proxy || !listener.is_local()) {
             return Err(StartError::Unprotected(address.clone()));
         }
-        Ok(Self { access, tls, listener, reloader })
+        let restricts_users = !access.requires_tokens() && !options.allow_local_users;
+        if restricts_users && !listener.can_restrict_users() {
+            return Err(StartError::UnknownUsers(address.clone()));
+        }
+        Ok(Self { access, tls, listener, restricts_users, reloader })
     }
 
     /// A handle that reloads the tokens and the certificate while the server runs.
@@ -250,8 +257,13 @@ impl Server {
             tools: options.tools,
         });
         tokio::spawn(stop.clone().run_until_cancelled_owned(run_metrics_upkeep(Arc::clone(&server))));
-        let serving =
-            tokio::spawn(self.listener.serve(api::app(&server), self.tls, connections, stop.clone()));
+        let serving = tokio::spawn(self.listener.serve(
+            api::app(&server),
+            self.tls,
+            connections,
+            self.restricts_users,
+            stop.clone(),
+        ));
         shutdown.await;
         stop.cancel();
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;

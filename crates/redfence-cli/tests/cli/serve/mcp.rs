@@ -222,7 +222,11 @@ fn embeddings_service() -> String {
 #[test]
 fn an_embeddings_service_lets_models_search_by_meaning() {
     let mut serve = crate::command(&["serve", "--embedded", "3"]);
-    serve.env("REDFENCE_EMBEDDINGS_KEY", "api-secret").env("NO_PROXY", "127.0.0.1");
+    serve
+        .env("REDFENCE_EMBEDDINGS_KEY", "api-secret")
+        .env("HTTP_PROXY", "http://127.0.0.1:0")
+        .env_remove("NO_PROXY")
+        .env_remove("no_proxy");
     let daemon =
         Daemon::start_as(serve, &["--embeddings-url", &embeddings_service(), "--embeddings-model", "tiny"]);
     let session = Session::open(&daemon, PLANNER);

@@ -23,7 +23,7 @@ fn keys(nodes: &Servers) -> u64 {
 fn a_lease_outlives_the_server_that_granted_it() {
     let mut nodes = Servers::start(3);
     let id = server(&nodes, &[]).lease("r", 120_000);
-    let other = server(&nodes, &["--max-leases", "0"]);
+    let other = server(&nodes, &["--max-leases", "0", "--store", "in-process"]);
     let restored = || other.heartbeat(&id).status == 200 && keys(&nodes) == 3;
     wait_until(DEADLINE, restored);
     // A key that one node has lost is set again, so that another node may fail.

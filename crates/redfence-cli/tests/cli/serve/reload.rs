@@ -75,6 +75,7 @@ fn a_lease_survives_a_rotation_and_invalid_files_change_nothing() {
     fs::write(&tokens, format!("\u{feff}[{}]", worker(token("old").into()))).unwrap();
     let node = Server::start(&["--password", MARKER]);
     let mut serve = command(&["serve", "--listen=127.0.0.1:0", "--allow-weak-quorum", "--node-timeout=20s"]);
+    serve.arg("--store=in-process");
     serve.arg("--tokens").arg(&tokens).arg("--tls-certificate").arg(&files.certificate);
     serve.arg("--tls-key").arg(&files.key).stdout(Stdio::piped()).stderr(File::create(&log).unwrap());
     serve.env("REDFENCE_NODES", node.url.replace("//", &format!("//:{MARKER}@"))).env("RUST_LOG", "trace");

@@ -46,7 +46,7 @@ fn start() -> (Daemon, Arc<Mutex<Vec<String>>>) {
         }
     });
     let mut serve = crate::command(&["serve", "--embedded", "3"]);
-    serve.env("NO_PROXY", "127.0.0.1");
+    serve.env("HTTP_PROXY", "http://127.0.0.1:0").env_remove("NO_PROXY").env_remove("no_proxy");
     (Daemon::start_as(serve, &["--embeddings-url", &url, "--embeddings-model", "tiny"]), accepted)
 }
 
