@@ -112,6 +112,7 @@ def check_client(python: Path, server: Path, home: Path) -> None:
     """Uses a server that runs elsewhere, and then runs the examples with a binary on the path."""
     environment = {**os.environ, "HOME": str(home)}
     command = [str(server), "serve", "--embedded", "3", "--listen", "127.0.0.1:0", "--stop-with-stdin"]
+    command.append("--allow-local-users")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as serving:
         assert serving.stdout is not None and serving.stdin is not None
         with serving.stdin:

@@ -15,7 +15,6 @@ from redfence.server import binary
 
 @pytest.fixture
 def service(monkeypatch):
-    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
     with Service() as service:
         yield service
         service.shutdown()

@@ -181,10 +181,11 @@ def test_a_value_must_be_a_string(rf, key, value):
         rf.election(key).lead(print, value)
 
 
-def test_a_single_name_in_place_of_a_list_causes_a_warning(rf):
+@pytest.mark.parametrize("name", ["accounts/1", b"accounts/1"])
+def test_a_single_name_in_place_of_a_list_is_refused(rf, name):
     for client in (rf, rf.asynchronous):
-        with pytest.warns(RuntimeWarning, match="locks each character"):
-            client.lock_in_order("accounts/1")
+        with pytest.raises(TypeError, match="takes a list of names"):
+            client.lock_in_order(name)
 
 
 @pytest.mark.parametrize(

@@ -2,13 +2,10 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::sync::Once;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use redfence_proto::Ttl;
-
-use crate::output::note;
 
 /// The default TTL of `run`, which is longer than the library's.
 pub(crate) const RUN_TTL: &str = "30s";
@@ -59,21 +56,13 @@ pub(crate) fn optional_path() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// Parses a duration with units, ignoring case. `M` alone means months.
+/// Parses a duration with units, ignoring case.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    static WARNING: Once = Once::new();
-    let units = || text.split(|char: char| !char.is_alphabetic());
-    let has_months = units().any(|unit| unit == "M");
-    if has_months && units().any(|unit| unit != "M" && unit.contains(char::is_uppercase)) {
-        return Err("M is ambiguous here; write m for minutes, or months".to_owned());
+    if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("M is ambiguous; write m for minutes, or months".to_owned());
     }
-    let normalized = if has_months { text.to_owned() } else { text.to_ascii_lowercase() };
-    let parsed = humantime::parse_duration(normalized.trim())
-        .map_err(|error| format!("{error}; a duration is a number with a unit: 10s, 250ms, 1m 30s"))?;
-    if has_months {
-        WARNING.call_once(|| note!("warning: the M in {text:?} means months; write m for minutes"));
-    }
-    Ok(parsed)
+    humantime::parse_duration(text.to_ascii_lowercase().trim())
+        .map_err(|error| format!("{error}; a duration is a number with a unit: 10s, 250ms, 1m 30s"))
 }
 
 /// Writes a duration as [`duration`] reads it, for the default of an option.
@@ -191,11 +180,11 @@ mod tests {
             (" 2 Min\r", 120),
             ("1000MS", 1),
             ("1H30m", 5_400),
-            ("1M", 2_630_016),
+            ("1month", 2_630_016),
         ] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
-        for text in ["1H30M", "1M30S"] {
+        for text in ["1M", "1H30M", "1M30S"] {
             assert!(duration(text).unwrap_err().contains("ambiguous"));
         }
     }

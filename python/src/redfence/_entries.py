@@ -39,10 +39,9 @@ def encoded(value: Any) -> bytes:
 def _check_keys(pairs: list[tuple[str, Any]]) -> None:
     if len(dict(pairs)) < len(pairs):
         [(repeated, _)] = Counter(key for key, _ in pairs).most_common(1)
-        logging.getLogger("redfence").warning(
-            "a stored dict has the key %r twice, and a read keeps only the last: JSON turns every key into a string, "
-            "so use str keys",
-            repeated,
+        raise Rejected(
+            f"a dict has the key {repeated!r} twice, and a read would keep only the last: JSON turns every key into "
+            "a string, so use str keys"
         )
 
 
@@ -56,14 +55,12 @@ def _warn_once(constant: str) -> None:
     )
 
 
-def warn_if_erased(key: str, old: object, new: object) -> None:
-    """Warns of an update's function that has probably changed its argument and returned nothing."""
+def refuse_erasure(key: str, old: object, new: object) -> None:
+    """Refuses the result of an update's function that has probably changed its argument and returned nothing."""
     if new is None and isinstance(old, (list, dict)):
-        logging.getLogger("redfence").warning(
-            "the function that updates %r returned None, which replaces its %s with null; return the new value, "
-            "as in `lambda items: [*items, item]`",
-            key,
-            type(old).__name__,
+        raise TypeError(
+            f"the function that updates {key!r} returned None, which would replace its {type(old).__name__} with "
+            "null; return the new value, as in `lambda items: [*items, item]`, or use write or remove"
         )
 
 

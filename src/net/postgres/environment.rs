@@ -1,7 +1,7 @@
 //! Completes a connection string from a service file and the `PG*` variables.
 //!
-//! 0.3.0 read no variable. So that its URLs keep their meaning, a URL that names a host takes nothing from
-//! the environment that could lead to another database or store, or turn off verification.
+//! A URL that names a host takes nothing from the environment that could lead to another database or store, or
+//! turn off verification.
 
 use std::path::PathBuf;
 
@@ -54,6 +54,12 @@ impl Settings {
                 // Without a database in the URL, the user name would also select the database.
                 ("user", _) if explicit.has("dbname") => fallback_user = Some(value),
                 ("port", "5432") | ("sslmode", "prefer") | ("gssencmode", "disable" | "prefer") => {}
+                // Other programs would use another database than this one.
+                ("port" | "dbname" | "hostaddr", _) => {
+                    return Err(format!(
+                        "{variable} is set, but the URL names a host; put {name} in the URL, or unset it"
+                    ));
+                }
                 _ => tracing::warn!(
                     "{variable} is ignored, because the PostgreSQL URL names a host; put {name} in the URL"
                 ),
@@ -100,7 +106,17 @@ mod tests {
 
     #[test]
     fn variables_cannot_redirect_a_url_that_names_a_host() {
-        let everything = |name: &str| Some(if name == "PGSSLMODE" { "no-verify" } else { "1" }.to_owned());
+        let redirecting = ["PGPORT", "PGDATABASE", "PGHOSTADDR"];
+        for variable in redirecting {
+            let only = |name: &str| (name == variable).then(|| "1".to_owned());
+            let error = Settings::read("postgres://db", &only).err().expect(variable);
+            assert!(error.starts_with(variable), "{error}");
+        }
+        let everything = |name: &str| match name {
+            "PGSSLMODE" => Some("no-verify".to_owned()),
+            _ if redirecting.contains(&name) => None,
+            _ => Some("1".to_owned()),
+        };
         let taken = |text| {
             let Settings { explicit, all, fallback_user, .. } =
                 Settings::read(text, &everything).expect(text);

@@ -42,8 +42,8 @@ another writer came first, so it must have no other effect. If it fails, the fil
 its exit code is returned.
 
 For a command that changes the file in place, such as a formatter, use `redfence run`: here its
-messages would replace the file. If an argument names the file, or the command reads no input, a
-warning says where a backup is.
+messages would replace the file. A command that reads none of the file from stdin is refused. If an
+argument names the file, a warning says where a backup is.
 
 Examples:
   redfence edit todo.json --shared my-app -- jq -s 'add + [\"write tests\"]'

@@ -23,7 +23,13 @@ pub(super) async fn apply(
     in_place.before_run(&old);
     let Run { mut output, has_ignored_input } = command::run(args, lock_name, input).await?;
     if has_ignored_input {
-        in_place.after_ignored_input(&old);
+        let next = format!(
+            "it must read the old content from stdin, and print the new one; for a command that changes the file \
+             in place, use redfence run {lock_name:?} -- COMMAND"
+        );
+        let what = "the command read none of its input, so its output was not written; any change that it made \
+                    to the file itself remains";
+        return Err(Failure::new(Exit::Mismatch, what).next(next));
     }
     // A command that opens the file by name copies the mark, which is restored below.
     if old.starts_with(UTF8_MARK) && !input.starts_with(UTF8_MARK) && output.starts_with(UTF8_MARK) {

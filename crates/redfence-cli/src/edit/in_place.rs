@@ -14,7 +14,7 @@ use crate::output::note;
 /// What separates a path from the other words of a script or an option.
 const SEPARATORS: &[u8] = b" \t\n;&|<>()'\"`=,";
 
-/// Keeps the content that each suspect run of the command has received.
+/// Keeps the content that each run of a command that names the file has received.
 pub(super) struct InPlaceCheck<'a> {
     /// The file's resolved path.
     path: &'a str,
@@ -29,24 +29,14 @@ impl<'a> InPlaceCheck<'a> {
     }
 
     pub(super) fn before_run(&self, content: &[u8]) {
-        if self.is_named {
-            self.warn_and_keep("an argument of the command names the file", content);
-        }
-    }
-
-    /// A formatter can also be given a directory, or run in a script.
-    pub(super) fn after_ignored_input(&self, content: &[u8]) {
         if !self.is_named {
-            self.warn_and_keep("the command has not read its input", content);
+            return;
         }
-    }
-
-    fn warn_and_keep(&self, reason: &str, content: &[u8]) {
         let is_repetition = self.has_warned.replace(true);
         if !is_repetition {
             note!(
-                "warning: {reason}, and edit replaces the file with what the command prints; for a command that \
-                 changes it in place, use redfence run {:?} -- COMMAND",
+                "warning: an argument of the command names the file, and edit replaces the file with what the command \
+                 prints; for a command that changes it in place, use redfence run {:?} -- COMMAND",
                 self.path
             );
         }

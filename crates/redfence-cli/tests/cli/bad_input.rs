@@ -149,7 +149,7 @@ fn empty_variables_are_unset_and_the_file_may_be_saved_on_windows() {
     assert_eq!(status["nodes"][2]["node"], "127.0.0.1:3");
     // A mode in the file is no error for a command that has no mode.
     with_config(text, &["simulate", "--ops", "0"]).expect(2).expect_stderr("--ops 0");
-    with_config("node-timeout = '1M'", &["config"]).expect(0).expect_stderr("means months");
+    with_config("node-timeout = '1M'", &["config"]).expect(78).expect_stderr("M is ambiguous");
 }
 
 #[test]

@@ -210,7 +210,7 @@ fn connection_strings_mean_what_they_mean_to_psql() {
     let read = setup.memory(("postgres://tester@{addr}/app", elsewhere), &["get", "k"]).expect(0);
     assert_eq!(read.expect_stderr("PGOPTIONS is ignored").stdout.trim(), "v");
     let result = setup.redfence(("postgres://tester@{addr}", "PGDATABASE=app")).expect(78);
-    result.expect_stderr("PGDATABASE is ignored").expect_stderr("\"tester\" does not exist");
+    result.expect_stderr("PGDATABASE is set");
 
     let self_signed = Issued::authority("localhost", &["localhost"]);
     setup.install_certificate(&self_signed, &self_signed);

@@ -7,7 +7,7 @@ from copy import deepcopy
 from typing import Any, TypeVar
 
 from .. import _outcomes
-from .._entries import warn_if_erased
+from .._entries import refuse_erasure
 from .._memory.fencing import Leases, under
 from ..errors import Conflict, Rejected, to_blob
 from .settled import settled
@@ -79,7 +79,7 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
         for key, value in new.items():
             if key not in old:
                 raise Rejected(f"the function returned {key!r}, which is not a key of this update")
-            warn_if_erased(key, old[key], value)
+            refuse_erasure(key, old[key], value)
         # A function that returns its whole argument must not create the missing keys.
         written = {key: value for key, value in new.items() if value is not None or items[key].exists}
         self._blobs = {key: to_blob(self.values._dump(value)) for key, value in written.items()}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from .._entries import encoded, warn_if_erased
+from .._entries import encoded, refuse_erasure
 from .._memory.coverage import Coverage
 from .._memory.fencing import Leases
 from ..errors import to_blob
@@ -36,7 +36,7 @@ class AsyncResultsUpdate(AsyncUpdate[Any]):
         self._results = []
         for key, change in self._updates.items():
             value = await settled(change(items[key].value))
-            warn_if_erased(key, items[key].value, value)
+            refuse_erasure(key, items[key].value, value)
             self._results.append({**_result(key, value), "expected_version": items[key].version})
 
     async def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, TypeVar, cast
 from .. import _outcomes
 from .._blocks import current_worker
 from .._deadline import now
-from .._entries import Embedding, warn_if_erased
+from .._entries import Embedding, refuse_erasure
 from .._memory import reservations
 from .._memory.fencing import Leases, each, has_lock, lock_name
 from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
@@ -84,7 +84,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
     async def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._request is None or not self.only_if_missing:
             value = await settled(self.change(items[self.key].value))
-            warn_if_erased(self.key, items[self.key].value, value)
+            refuse_erasure(self.key, items[self.key].value, value)
             embedding: Any = None if self.embed is None else await settled(self.embed(value))
             self._request = self.values._request(self.key, value, embedding, self.ttl)
             self._value = value

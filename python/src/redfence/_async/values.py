@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
@@ -89,8 +88,9 @@ class AsyncValues(Generic[T]):
     def _decode(self, key: str, content: bytes) -> T:
         try:
             return self._load(content)
-        except (json.JSONDecodeError, UnicodeDecodeError) as error:
-            message = f"the value of {key!r} is not JSON; read it through memory.raw"
+        except (ValueError, RecursionError) as error:
+            # Python also fails on valid JSON with a very long integer, or with very deep nesting.
+            message = f"the value of {key!r} is not JSON that Python can parse; read it through memory.raw"
             raise NotJSON(message, content.decode(errors="replace"), getattr(error, "pos", 0)) from error
 
     def _request(

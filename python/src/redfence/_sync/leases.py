@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import logging
 import re
-import warnings
 from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Iterable
@@ -365,9 +364,8 @@ class Locks:
     """Several locks for a `with` block: all of them, or none."""
 
     def __init__(self, client: ClientLike, resources: Iterable[str], **terms: Any) -> None:
-        if isinstance(resources, str):
-            advice = f"lock_in_order({resources!r}) locks each character; to lock that name, pass [{resources!r}]"
-            warnings.warn(advice, RuntimeWarning, stacklevel=3)
+        if isinstance(resources, (str, bytes)):
+            raise TypeError(f"lock_in_order takes a list of names; to lock {resources!r}, pass [{resources!r}]")
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))

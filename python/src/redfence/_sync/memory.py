@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, cast
@@ -48,6 +49,9 @@ class Memory(Values[T]):
     writer has changed that key since. In a `with` block or a worker's function, no write begins once a lock is lost.
     A call with `lease=()` opts out.
     """
+
+    _skips_other_values = False
+    """Whether searches omit the values that are not JSON."""
 
     @property
     def raw(self) -> Memory[bytes]:
@@ -132,11 +136,24 @@ class Memory(Values[T]):
         `idempotency_key` makes the call safe to repeat for 10 minutes, from any process. If a write of `key` has used
         it, `change` is not applied again, and the result is the current value, which later writes may have changed or
         removed.
+
+        `ttl` is the expiry of the value, and is refused together with `lock`.
         """
+        if lock and ttl not in (None, math.inf):
+            raise Rejected(
+                "ttl would delete the value after that time, and is not the lock's TTL. For the lock's, use "
+                "`with rf.lock(key, ttl=..) as lease`, and pass lease= alone. For the value's, pass lease= and ttl="
+            )
         return ValueUpdate(self, key, change, wait, lease, embed, ttl, idempotency_key).apply(lock)
 
     # The default still equals 60, but can be told from an explicit `wait=60`.
     cast(Any, update).__kwdefaults__["wait"] = DefaultWait(60)
+
+    def _update_with_ttl(
+        self, key: str, change: Callable[[T | None], Any], *, lock: bool, embed: Any, ttl: float | None
+    ) -> T:
+        """For LangGraph's store, where `ttl` always is that of the value."""
+        return ValueUpdate(self, key, change, DefaultWait(60), None, embed, ttl).apply(lock)
 
     def update_all(
         self,
@@ -200,7 +217,8 @@ class Memory(Values[T]):
 
         `prefix`, `text` and `filter` restrict the candidates, for example `{"kind": "fact", "year": {"$gte": 2020}}`.
         `include_unembedded` appends values without an embedding. `refresh_ttl` restarts the TTL of the results.
-        Raises `Unsupported` if the store has no vector search. Values that are not JSON are skipped.
+        Raises `Unsupported` if the store has no vector search. A value that is not JSON is returned as `str`, or as
+        `bytes` if it is not UTF-8.
         """
         if limit < 0 or offset < 0:
             raise Rejected("limit and offset must not be negative")
@@ -247,16 +265,22 @@ class Memory(Values[T]):
     def _items(self, page: Mapping[str, Any]) -> list[Item[T]]:
         items: list[Item[T]] = []
         for entry in page["items"]:
+            content = from_blob(entry["value"])
             try:
-                value = self._decode(entry["key"], from_blob(entry["value"]))
+                value = self._decode(entry["key"], content)
             except NotJSON as error:
-                log.warning("a search result was skipped: %s", error.msg)
-            else:
-                items.append(Item(entry["key"], value, entry["version"], entry.get("score")))
+                if self._skips_other_values:
+                    log.warning("a search result was skipped: %s", error.msg)
+                    continue
+                value = cast(T, _text_or_bytes(content))
+            items.append(Item(entry["key"], value, entry["version"], entry.get("score")))
         return items
 
     def search(self, text: str = "", *, prefix: str = "") -> Iterator[Item[T]]:
-        """The values below `prefix` that contain this text, or whose key does, in the order of their keys."""
+        """The values below `prefix` that contain this text, or whose key does, in the order of their keys.
+
+        A value that is not JSON is returned as `str`, or as `bytes` if it is not UTF-8.
+        """
         params = {"text": text, "prefix": prefix}
         while True:
             found = self._transport.call_again("GET", path("memory"), params=params).json()
@@ -265,6 +289,13 @@ class Memory(Values[T]):
             if "next" not in found:
                 return
             params["after"] = found["next"]
+
+
+def _text_or_bytes(content: bytes) -> str | bytes:
+    try:
+        return content.decode()
+    except UnicodeDecodeError:
+        return content
 
 
 def json_memory(client: ClientLike, is_enclosed: bool = True) -> Memory[Any]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._entries import encoded, warn_if_erased
+from .._entries import encoded, refuse_erasure
 from .._memory.coverage import Coverage
 from .._memory.fencing import Leases
 from ..errors import to_blob
@@ -37,7 +37,7 @@ class ResultsUpdate(Update[Any]):
         self._results = []
         for key, change in self._updates.items():
             value = change(items[key].value)
-            warn_if_erased(key, items[key].value, value)
+            refuse_erasure(key, items[key].value, value)
             self._results.append({**_result(key, value), "expected_version": items[key].version})
 
     def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 from .. import _outcomes
 from .._blocks import current_worker
 from .._deadline import now
-from .._entries import Embedding, warn_if_erased
+from .._entries import Embedding, refuse_erasure
 from .._memory import reservations
 from .._memory.fencing import Leases, each, has_lock, lock_name
 from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
@@ -85,7 +85,7 @@ class ValueUpdate(Update[T]):
     def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._request is None or not self.only_if_missing:
             value = self.change(items[self.key].value)
-            warn_if_erased(self.key, items[self.key].value, value)
+            refuse_erasure(self.key, items[self.key].value, value)
             embedding: Any = None if self.embed is None else self.embed(value)
             self._request = self.values._request(self.key, value, embedding, self.ttl)
             self._value = value

@@ -86,7 +86,7 @@ class RedfenceStore(BaseStore):
         def embed(record: dict[str, Any]) -> Vectors:
             return self._embed([PutOp(namespace, key, record["value"], index)])[0]
 
-        value: dict[str, Any] = self._client.memory.update(
+        value: dict[str, Any] = self._client.memory._update_with_ttl(
             self._keys.of(namespace, key),
             lambda there: _changed(change, there),
             lock=lock,
@@ -110,7 +110,7 @@ class RedfenceStore(BaseStore):
         async def embed(record: dict[str, Any]) -> Vectors:
             return (await self._aembed([PutOp(namespace, key, record["value"], index)]))[0]
 
-        record = await self._client.asynchronous.memory.update(
+        record = await self._client.asynchronous.memory._update_with_ttl(
             self._keys.of(namespace, key),
             lambda there: in_own_thread(lambda: _changed(change, there)),
             lock=lock,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from itertools import takewhile
 
 from langgraph.store.base import GetOp, Item, ListNamespacesOp, MatchCondition, Op, PutOp, Result, SearchItem, SearchOp
@@ -18,7 +19,8 @@ class AsyncItems:
     """The items in the shared memory of one client."""
 
     def __init__(self, client: AsyncClient, keys: Keys, newest_first: bool) -> None:
-        self._memory = client._unenclosed_memory
+        self._memory = copy(client._unenclosed_memory)
+        self._memory._skips_other_values = True
         self._keys = keys
         self._newest_first = newest_first
 

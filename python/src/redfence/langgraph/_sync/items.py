@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from itertools import takewhile
 
 from langgraph.store.base import GetOp, Item, ListNamespacesOp, MatchCondition, Op, PutOp, Result, SearchItem, SearchOp
@@ -20,7 +21,8 @@ class Items:
     """The items in the shared memory of one client."""
 
     def __init__(self, client: Client, keys: Keys, newest_first: bool) -> None:
-        self._memory = client._unenclosed_memory
+        self._memory = copy(client._unenclosed_memory)
+        self._memory._skips_other_values = True
         self._keys = keys
         self._newest_first = newest_first
 
