@@ -28,6 +28,12 @@ def nodes() -> Iterator[str]:
 
 
 @pytest.fixture(scope="session")
+def redis_store(nodes: str) -> str:
+    """The first node, which does not sync its writes, as a store."""
+    return f"{nodes.split(',')[0]}?trust_settings=yes"
+
+
+@pytest.fixture(scope="session")
 def store_url(tmp_path_factory: pytest.TempPathFactory) -> str:
     return f"sqlite:{tmp_path_factory.mktemp('store') / 'memory.sqlite'}"
 

@@ -64,6 +64,8 @@ int open64(const char *path, int flags, ...) {
 
 // The function follows the first read, so a stop here is a slow function in any language.
 int close(int file) {
+    // The attempt goes on, and another file may get this number.
+    if (file == descriptor) descriptor = INT_MAX;
     if (file == first_read) {
         first_read = -1;
         fails("function");

@@ -95,7 +95,7 @@ LEAVES_BLOCKS = """
 import os, sys, redfence
 with redfence.local() as rf:
     rf.budget("b").open(10)
-    with rf.lock("a", ttl=60), rf.lock_in_order("bc", ttl=60), rf.budget("b").reserve(5) as reserved:
+    with rf.lock("a", ttl=60), rf.lock_in_order(["b", "c"], ttl=60), rf.budget("b").reserve(5) as reserved:
         child = os.fork()
         if child == 0:
             sys.exit()

@@ -101,23 +101,17 @@ def test_zeros_at_the_end_of_the_log_cost_no_grant(tmp_path: Path) -> None:
         assert rf.acquire("held").token > held["token"]
 
 
-def test_a_home_that_cannot_be_written(nodes: str, home: Path, key: str) -> None:
+def test_a_home_that_cannot_be_written(nodes: str, redis_store: str, home: Path, key: str) -> None:
     # Not even root can create a directory below a file.
     (home / ".local").touch()
-    with redfence.shared(nodes=nodes, store=nodes.split(",")[0]) as rf:
+    with redfence.shared(nodes=nodes, store=redis_store) as rf:
         assert rf.memory.update(key, lambda count: (count or 0) + 1, lock=True) == 1
-    substitutes = [rf._server._directory]
-    with pytest.warns(redfence.SharingWarning, match="could not be created"), redfence.shared("app") as rf:
-        substitutes.append(rf._server._directory)
-        with rf.lock("a", ttl=300):
-            # A process that can write there must find the same locks.
-            (home / ".local").unlink()
-            assert json.loads(command("status", "a", "--json", "--shared=app"))["state"] == "held"
+    shutil.rmtree(rf._server._directory, ignore_errors=True)
+    with pytest.raises(redfence.Rejected, match="directory="):
+        redfence.shared("app")
     (home / "file").touch()
     with pytest.raises(redfence.Rejected, match="directory="):
         redfence.shared(directory=home / "file/data")
-    for directory in substitutes:
-        shutil.rmtree(directory, ignore_errors=True)
 
 
 def test_one_name_with_and_without_the_variables_warns(nodes: str, home: Path) -> None:

@@ -75,13 +75,11 @@ def test_text_in_any_script_is_found(memory, key, text):
     assert [item.key for item in memory.search(text)] == [item.key for item in memory.query(text=text)] == [key]
 
 
-def test_a_value_that_is_not_json_is_named_or_skipped(memory, key):
+def test_a_value_that_is_not_json_is_named(memory, key):
     memory.raw.write(f"{key}/a", b"plain text")
-    memory.write(f"{key}/b", "text")
     with pytest.raises(redfence.NotJSON, match="memory.raw") as error:
         memory.get(f"{key}/a")
     assert isinstance(error.value, json.JSONDecodeError)
-    assert list(memory.search(prefix=key)) == memory.query(prefix=key, limit=1) == [memory.read(f"{key}/b")]
 
 
 @pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])

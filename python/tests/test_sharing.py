@@ -94,8 +94,8 @@ def test_one_redis_serves_several_machines(tmp_path, monkeypatch):
             node.kill()
 
 
-def test_namespaces_do_not_share_a_server(nodes, tmp_path, monkeypatch):
-    settings = {"directory": tmp_path, "nodes": nodes, "store": nodes.split(",")[0]}
+def test_namespaces_do_not_share_a_server(nodes, redis_store, tmp_path, monkeypatch):
+    settings = {"directory": tmp_path, "nodes": nodes, "store": redis_store}
     monkeypatch.setenv("REDFENCE_NAMESPACE", "one:")
     with redfence.shared(**settings) as one, one.lock("a", ttl=LIMIT):
         one.memory.write("a", 1)
@@ -157,11 +157,11 @@ def test_half_sharing_warns_and_names_the_fix(nodes, server, tmp_path, monkeypat
 
 
 def test_a_name_that_separates_nothing_warns_and_moves_no_data(
-    nodes: str, key: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    nodes: str, redis_store: str, key: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("REDFENCE_NODES", nodes)
-    monkeypatch.setenv("REDFENCE_STORE", nodes.split(",")[0])
+    monkeypatch.setenv("REDFENCE_STORE", redis_store)
     with redfence.shared() as unnamed, unnamed.lock(key, ttl=300):
         unnamed.memory.write(key, "stored")
         with pytest.warns(redfence.SharingWarning, match="set REDFENCE_NAMESPACE=chat: ") as warned:
