@@ -100,19 +100,8 @@ def test_a_model_reads_text_instead_of_escapes(rf, model):
 def test_a_model_is_told_of_its_slips(rf, model):
     write = {"key": "plan", "value": '{"a": 1,}', "expected_version": 0, "lock_id": "", "json": None}
     assert "memory_edit" in model.call("memory_update", **write, append=True)["hint"]
-    assert "not valid JSON" in model.call("memory_update", **{**write, "json": True})["hint"]
-    assert model.call("memory_update", **{**write, "expected_version": 1})["version"] == 2
+    assert model.call("memory_update", **write)["version"] == 1
     assert "exact name" in model.call("lock_acquire", resource="src/**", purpose="test")["hint"]
-
-
-def test_a_program_is_told_of_its_slips(rf, caplog):
-    rf.memory.write("list", [1])
-    rf.memory.write("counts", {7: 5})
-    assert not caplog.text
-    rf.memory.update("list", lambda items: items.append(2))
-    assert "returned None" in caplog.text
-    rf.memory.update("counts", lambda counts: {**counts, 7: counts.get(7, 0) + 1})
-    assert "the key '7' twice" in caplog.text
 
 
 def test_a_signal_gives_a_task_back_without_an_attempt_and_a_failure_keeps_its_error(rf, model):

@@ -66,9 +66,9 @@ def test_the_options_of_edit(command, project):
     command("edit", "notes", "--bytes", "--", "tr", "-d", "\r").check_returncode()
     assert file.read_bytes() == b"a\na\n"
     file.write_bytes(marked := "\ufeffa\r\n".encode())
-    command("edit", "notes", "--", "cat", "notes").check_returncode()
+    command("edit", "notes", "--", "sh", "-c", "cat >/dev/null; cat notes").check_returncode()
     assert file.read_bytes() == marked
-    command("edit", "notes", "--allow-empty", "--", "true").check_returncode()
+    command("edit", "notes", "--allow-empty", "--", "sed", "d").check_returncode()
     assert file.read_bytes() == "\ufeff".encode()
 
 
@@ -77,7 +77,7 @@ def test_edit_waits_for_every_holder_but_an_enclosing_run(command, options, proj
     command("run", project / "notes", "--", binary(), options[0], *edit).check_returncode()
     assert (project / "notes").read_text() == "a\n"
     assert command("edit", "notes", "--", binary(), options[0], "edit", "notes", "--", "cat").returncode == 75
-    broken = '"$0" "$1" break "$REDFENCE_RESOURCE" --yes --reason test && "$0" "$1" edit notes -- echo late'
+    broken = '"$0" "$1" break "$REDFENCE_RESOURCE" --yes --reason test && "$0" "$1" edit notes -- sed s/a/late/'
     late = command("run", project / "notes", "--on-lost=ignore", "--", "sh", "-c", broken, binary(), options[0])
     assert "enclosing redfence run is lost" in late.stderr
     assert (project / "notes").read_text() == "a\n"
@@ -106,7 +106,7 @@ def backups_named_in(stderr):
 def test_edit_keeps_the_content_if_an_argument_names_the_file(command, project, arguments):
     (project / "app.py").write_text("x=1\n")
     (project / "link").symlink_to("app.py")
-    edited = command("edit", "app.py", "--", "sh", "-c", "echo 1 file left unchanged", *arguments)
+    edited = command("edit", "app.py", "--", "sh", "-c", "cat >/dev/null; echo 1 file left unchanged", *arguments)
     assert edited.returncode == 0 and "warning" in edited.stderr and "redfence run" in edited.stderr
     [backup] = backups_named_in(edited.stderr)
     assert backup.read_text() == "x=1\n" and not backup.is_relative_to(project)
@@ -114,11 +114,11 @@ def test_edit_keeps_the_content_if_an_argument_names_the_file(command, project, 
 
 
 @pytest.mark.parametrize("old", ["x=1\n", "x = 1\n", "x=1\n" * 100_000], ids=["changed", "formatted", "large"])
-def test_edit_keeps_the_content_if_the_command_reads_no_input(command, project, old):
+def test_edit_refuses_the_output_of_a_command_that_reads_no_input(command, project, old):
     (project / "app.py").write_text(old)
     edited = command("edit", "app.py", "--", "sh", "-c", "for f in *.py; do echo 'x = 1' >$f; done; echo formatted")
-    assert "redfence run" in edited.stderr
-    assert [backup.read_text() for backup in backups_named_in(edited.stderr)] == list(dict.fromkeys([old, "x = 1\n"]))
+    assert edited.returncode == 1 and "redfence run" in edited.stderr
+    assert (project / "app.py").read_text() == "x = 1\n"
     (project / "app.py").write_text(old)
     assert command("edit", "app.py", "--", "head", "-n", "1").stderr == ""
 
@@ -126,7 +126,8 @@ def test_edit_keeps_the_content_if_the_command_reads_no_input(command, project, 
 def test_edit_keeps_the_latest_ten_backups(command, project):
     (project / "count").write_text("0\n")
     for _ in range(12):
-        [backup] = backups_named_in(command("edit", "count", "--", "awk", "{ print $0 + 1 }", "count").stderr)
+        edited = command("edit", "count", "--", "sh", "-c", "awk '{ print $0 + 1 }'", "count")
+        [backup] = backups_named_in(edited.stderr)
     assert (project / "count").read_text() == "12\n"
     assert sorted(int(path.read_text()) for path in backup.parent.iterdir()) == list(range(2, 12))
 
@@ -174,30 +175,44 @@ def test_a_part_of_a_file_does_not_replace_the_whole(one, project):
     assert one.call("file_write", **write)["outcome"] == "written"
 
 
-@pytest.mark.parametrize(
-    ("reads", "longer_by", "is_written"),
-    [([(0, 256)], 0, True), ([(0, 64), (0, 256)], 9, True), ([(0, 256)], -1, False), ([(0, 256), (300, 4)], 9, False)],
-)
-def test_a_short_read_for_the_digest_allows_a_file_that_is_no_shorter(one, project, reads, longer_by, is_written):
+def test_a_short_read_for_the_digest_does_not_replace_a_file(one, project):
     (project / "report").write_text("x" * 5000)
-    parts = [one.call("file_read", path="report", offset=offset, max_bytes=length) for offset, length in reads]
-    answer = one.call("file_write", path="report", content="y" * (5000 + longer_by), expected_digest=parts[0]["digest"])
-    assert answer.get("code") == (None if is_written else "rejected")
-    assert (project / "report").read_text().startswith("y") == is_written
+    digest = one.call("file_read", path="report", max_bytes=4)["digest"]
+    assert one.call("file_write", path="report", content="y" * 6000, expected_digest=digest)["code"] == "rejected"
+    assert (project / "report").read_text() == "x" * 5000
 
 
-@pytest.mark.parametrize(("read", "which"), [("memory_read", {"key": "notes"}), ("memory_search", {})])
-def test_a_part_of_a_value_does_not_replace_the_whole(options, read, which):
-    with agent(*options, "--tools=tasks") as one:
-        one.call("memory_update", key="notes", value="".join(f"fact {n}\n" for n in range(5000)), expected_version=0)
-        one.call("task_add", queue="q", task="t")
-        claim = one.call("task_claim", queue="q")["claim_id"]
-        found = one.call(read, **which, max_bytes=2000)
-        [part] = found.get("items", [found])
-        copy = {"key": "notes", "value": "# Facts\n" + part["value"]}
-        assert "only a part" in one.call("memory_update", **copy, expected_version=1)["hint"]
-        assert "only a part" in one.call("task_complete", claim_id=claim, results=[copy])["hint"]
-        assert one.call("memory_update", key="notes", value="other", expected_version=1)["version"] == 2
+def test_the_tools_do_not_open_the_files_of_the_store(project):
+    store = project / "agents.db"
+    with agent("--embedded=3", f"--store=sqlite:{store}", f"--project={project}", "--allow-path=.") as one:
+        one.call("memory_edit", key="k", append="a")
+        (project / "soft").symlink_to("agents.db")
+        os.link(project / "agents.db-shm", project / "hard")
+        for path in "agents.db", "./agents.db-wal", "agents.db-shm", "agents.db-journal", "soft", "hard":
+            for tool, more in ("file_read", {}), ("file_edit", {"append": "a"}), ("file_write", {"content": "a"}):
+                assert one.call(tool, path=path, **more)["code"] == "forbidden", (tool, path)
+        subprocess.run([binary(), "memory", "put", f"--store=sqlite:{store}", "k", "b"], check=True, timeout=LIMIT)
+        assert one.call("memory_read", key="k")["value"] == "b"
+
+
+@pytest.mark.parametrize("has_project", [False, True])
+def test_every_spelling_of_an_existing_file_takes_its_own_lock(options, tmp_path, project, monkeypatch, has_project):
+    file = project / "AGENTS.md"
+    file.touch()
+    (project / "CLAUDE.md").symlink_to("AGENTS.md")
+    monkeypatch.chdir(tmp_path if has_project else project)
+    options = options if has_project else options[:1]
+    names = ["AGENTS.md", "./AGENTS.md", "CLAUDE.md", str(file)]
+    with agent(*options) as one, agent(*options) as other, redfence.shared(directory=tmp_path / "shared") as rf:
+        for held in names:
+            lock_id = one.call("lock_acquire", resource=held, purpose="rewrite", wait_s=30)["lock_id"]
+            assert len(one.call("lock_list")["locks"]) == 1
+            for name in names:
+                assert other.call("lock_acquire", resource=name, purpose="other")["code"] == "busy", (held, name)
+            with pytest.raises(redfence.Busy):
+                rf.update_file(file, lambda _: "program", wait=0)
+            assert one.call("lock_release", lock_id=lock_id)["outcome"] == "released"
+            eventually(lambda: not one.call("lock_list")["locks"])
 
 
 def test_a_file_below_a_missing_directory_is_missing(one):

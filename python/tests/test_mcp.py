@@ -194,13 +194,13 @@ def beside(nodes: str, tmp_path: Path) -> Iterator[redfence.Client]:
 
 
 async def test_python_reads_what_a_model_wrote_as_json(start: Start, beside: redfence.Client) -> None:
-    values = {'a "note"': 'a "note"', "": "", '{"n": 1}': {"n": 1}, '"quoted"': "quoted", "NaN": "NaN"}
+    values = {'a "note"': 'a "note"', "": "", '"quoted"': "quoted", "NaN": "NaN", '{"n": 1}': {"n": 1}}
     async with start() as client:
         for version, (text, value) in enumerate(values.items()):
             await call(client, "memory_update", key="k", value=text, expected_version=version, json=True)
             assert beside.memory.get("k") == value
-        await call(client, "memory_update", key="k", value="a note", expected_version=len(values))
-    assert beside.memory.raw.get("k") == b"a note"
+        await call(client, "memory_update", key="plain", value="a note", expected_version=0)
+    assert beside.memory.raw.get("plain") == b"a note"
 
 
 async def test_a_call_that_is_cancelled_takes_no_lock(either: Start, rf: redfence.Client, key: str) -> None:
@@ -254,7 +254,7 @@ async def test_the_locks_of_a_client_of_a_shared_server_end_with_it(
 async def test_a_model_may_do_what_the_token_of_its_client_allows(nodes: str, tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.json"
     tokens.write_text('[{"name": "reader", "token": "0123456789abcdef", "prefix": "notes/", "rights": ["read"]}]')
-    command = [binary(), "serve", "--nodes", nodes, "--listen", "127.0.0.1:0", "--tokens", str(tokens)]
+    command = [binary(), "serve", "--nodes", nodes, "--store=in-process", "--listen=127.0.0.1:0", f"--tokens={tokens}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None
         url = f"{server.stdout.readline().strip()}/mcp"

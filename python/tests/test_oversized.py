@@ -1,11 +1,12 @@
 """The refusal of an oversized input says what is wrong, and does not repeat that input."""
 
+import json
 import subprocess
 
 import httpx
 import pytest
 from stdio_agent import agent
-from support import LIMIT
+from support import LIMIT, eventually
 
 import redfence
 from redfence.server import binary
@@ -44,6 +45,25 @@ def test_an_oversized_call_is_refused_with_the_limit(rf, model):
 def test_numbers_count_toward_the_size_of_a_call(model):
     refused = model.call("memory_read", key="k", text="x" * ((16 << 20) - 100), numbers=[0] * 100)
     assert "the maximum is" in refused["hint"]
+
+
+def test_a_call_with_too_many_elements_is_refused_before_it_is_parsed(model):
+    model.start("memory_search", filter={"a": {"$in": [{"b": 1}] * 100_000}})
+    assert "too many elements" in json.loads(model.process.stdout.readline())["error"]["message"]
+    assert model.call("memory_update", key="k", value="{}," * 1_000_000, expected_version=0)["version"] == 1
+
+
+def test_a_session_holds_a_limited_number_of_locks(rf, model):
+    for number in range(99):
+        last = model.call("lock_acquire", resource=f"held/{number}", purpose="test")
+    for number in range(10):
+        model.start("lock_acquire", resource=f"parallel/{number}", purpose="test")
+    answers = [json.loads(model.process.stdout.readline())["result"]["structuredContent"] for _ in range(10)]
+    refusals = [answer for answer in answers if "lock_id" not in answer]
+    assert ["holds 100 locks" in refusal["hint"] for refusal in refusals] == [True] * 9
+    eventually(lambda: sum(rf.locked(f"parallel/{number}") for number in range(10)) == 1)
+    model.call("lock_release", lock_id=last["lock_id"])
+    assert "lock_id" in model.call("lock_acquire", resource="next", purpose="test")
 
 
 def test_an_oversized_claim_is_refused_with_the_limit(rf, model):

@@ -13,8 +13,6 @@ from redfence.server import binary
 # The default tools of release 0.7.0, as compact JSON.
 RELEASED_TOOL_BYTES = 8923
 
-MALFORMED = ['["a", "b",]', '\n {"a": 1', '```json\n["a"]\n```', "~~~\n[]\n~~~"]
-
 
 @pytest.fixture
 def rf(tmp_path):
@@ -28,84 +26,17 @@ def model(rf, tmp_path):
         yield model
 
 
-@pytest.fixture(params=["update", "result", "result with a version"])
-def replace(request, rf, model):
-    """Replaces the value of "k", and returns the answer."""
-
-    def call(text, **options):
-        version = rf.memory.raw.read("k").version
-        if request.param == "update":
-            return model.call("memory_update", key="k", value=text, expected_version=version, **options)
-        if not claims:
-            rf.tasks("q").add(str(version))
-            claims.append(model.call("task_claim", queue="q")["claim_id"])
-        if request.param != "result":
-            options["expected_version"] = version
-        answer = model.call("task_complete", claim_id=claims[0], results=[{"key": "k", "value": text, **options}])
-        if "completed" in answer:
-            claims.clear()
-        return answer
-
-    claims = []
-    return call
-
-
-@pytest.mark.parametrize("old", [["x"], {"x": 1}])
-def test_a_malformed_list_or_object_does_not_replace_a_valid_one(rf, replace, old):
-    rf.memory.write("k", old)
-    for text in MALFORMED:
-        for as_json in (False, True):
-            refusal = replace(text, json=as_json)
-            assert refusal["code"] == "rejected" and " at line " in refusal["hint"], refusal
-            assert rf.memory.get("k") == old
-    new = old * 2 if isinstance(old, list) else {"y": 2}
-    assert "hint" not in replace(json.dumps(new))
-    assert rf.memory.get("k") == new
-
-
-def test_other_text_is_stored_and_the_model_is_told_what_programs_expect(rf, replace):
-    for old, text, as_json, is_told in [
-        (b'["x"]', "a note", False, True),
-        (b'["x"]', "a note", True, True),
-        (b'"x"', "[ ] a note", False, True),
-        (b"7", "a note", False, True),
-        (b'"x"', "a note", True, False),
-        (b"[ ] plain", "[x] plain", False, False),
-    ]:
-        rf.memory.raw.write("k", old)
-        hint = replace(text, json=as_json).get("hint", "")
-        assert ("expect JSON" in hint) == is_told, (old, text, hint)
-        assert ('"json": true' in hint) == (is_told and not as_json), (old, text, hint)
-        assert rf.memory.raw.get("k").decode() == (json.dumps(text) if as_json else text)
-
-
-@pytest.mark.parametrize("text", ['{"a": 1}', "42", json.dumps('["x", "y"]')])
-def test_other_json_in_place_of_a_list_is_stored_and_the_model_is_told(rf, replace, text):
-    rf.memory.write("k", ["x"])
-    assert "replaced a JSON list" in replace(text)["hint"]
-    assert rf.memory.get("k") == json.loads(text)
-
-
 def test_an_edit_of_a_list_explains_its_items_and_escapes(rf, model):
     rf.memory.write("k", ['say "hi"'])
     assert "escapes" in model.call("memory_edit", key="k", old='say "hi"', new="x")["hint"]
     assert "added as a text" in model.call("memory_edit", key="k", append="```\n{}\n```", json=True)["hint"]
 
 
-def test_a_repeated_result_is_confirmed_although_its_key_has_become_a_list(rf, model):
-    rf.tasks("q").add("t")
-    claim = model.call("task_claim", queue="q")["claim_id"]
-    call = {"claim_id": claim, "results": [{"key": "k", "value": "[x] done"}], "idempotency_key": "once"}
-    assert model.call("task_complete", **call)["completed"]
-    rf.memory.write("k", [])
-    assert model.call("task_complete", **call)["completed"]
-    assert rf.memory.get("k") == []
-
-
 def test_whole_floats_are_integers_and_fractions_are_not(rf, model):
     rf.budget("tokens").open(100)
     assert model.call("memory_update", key="k", value="tea", expected_version=0.0, ttl_s=600.0)["version"] == 1
     assert model.call("memory_read", key="k", offset=1.0, max_bytes=4e0)["value"] == "ea"
+    assert model.call("memory_read", key="k", offset=0.0)["value"] == "tea"
     assert "lock_id" in model.call("lock_acquire", resource="plan", purpose="edit", wait_s=5.0)
     assert "code" not in model.call("budget_reserve", budget="tokens", amount=10.0)
     assert model.call("task_add", queue="q", task="t", max_attempts=3.0)["added"]

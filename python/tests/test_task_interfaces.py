@@ -50,7 +50,8 @@ def test_no_tool_replaces_a_budget(rf, model):
         assert refusal["code"] == "rejected" and "is a budget" in refusal["hint"]
     assert rf.budget("tokens").account().limit == 1000
     rf.memory.write("list", [1, 2, {}])
-    assert model.call("task_complete", claim_id=claim_id, results=[{"key": "list", "value": "0"}])["completed"]
+    result = {"key": "list", "value": "[]", "expected_version": 1}
+    assert model.call("task_complete", claim_id=claim_id, results=[result])["completed"]
 
 
 def test_the_command_prints_a_status(rf, tmp_path):

@@ -1,4 +1,4 @@
-"""The MCP tools. The writers share a session, as subagents do, unless their way requires one for itself."""
+"""The MCP tools. The writers share a session, as subagents do."""
 
 import asyncio
 from functools import cache
@@ -15,7 +15,7 @@ def shared_session(deployment):
 
 class McpWriter(Writer):
     async def tool(self, name, **arguments):
-        is_named = self.way.name not in ("results-claim", "results-session")
+        is_named = self.way.name != "results-claim"
         return await self.session.tool(name, **arguments, **({"agent": self.name} if is_named else {}))
 
     async def require(self, name, **arguments):
@@ -24,10 +24,7 @@ class McpWriter(Writer):
         return result
 
     async def prepare(self):
-        if self.way.name == "results-session":
-            self.session = await McpSession(self.deployment.api).open()
-        else:
-            self.session = await asyncio.shield(shared_session(self.deployment))
+        self.session = await asyncio.shield(shared_session(self.deployment))
         if self.way.task:
             self.claim = {"claim_id": (await self.require("task_claim", queue=self.name))["claim_id"]}
 

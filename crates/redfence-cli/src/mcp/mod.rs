@@ -28,7 +28,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
     if has_file_tools && cfg!(not(unix)) {
         return Err(Failure::needs_unix("--allow-path"));
     }
-    let project = project(&args)?;
+    let mut project = project(&args)?;
     probes::set(State::NotReady);
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
@@ -41,7 +41,13 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
     nodes::refuse_unsupported(global, &locks).await?;
     let default = is_embedded.then_some(StoreUrl::InProcess);
     let store = match crate::store::of_server(global, args.store, &locks, default)? {
-        Some((url, options)) => open_store(global, &url, &options, is_embedded).await?,
+        Some((url, options)) => {
+            let store = open_store(global, &url, &options, is_embedded).await?;
+            if let StoreUrl::Sqlite(database) = &url {
+                project = project.map(|project| project.with_sqlite_store(database));
+            }
+            store
+        }
         None => Arc::new(AbsentStore),
     };
     crate::store::warn_of_imports(&*store).await;

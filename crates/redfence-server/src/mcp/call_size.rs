@@ -5,12 +5,23 @@ use rmcp::model::JsonObject;
 use serde_json::Value;
 
 use super::result::Refusal;
+use crate::service::json_size::JsonTreeSize;
 
 /// The most text in the arguments of one call.
 const MAX_CALL_BYTES: usize = MAX_VALUE_BYTES;
 
 /// The longest message that is read. It leaves room for escapes in a call of [`MAX_CALL_BYTES`].
 pub(super) const MAX_MESSAGE_BYTES: usize = 4 * MAX_CALL_BYTES;
+
+/// The most memory for the parsed elements of a message, apart from their texts.
+const MAX_TREE_BYTES: usize = MAX_CALL_BYTES;
+
+/// Checks a message before it is parsed.
+pub(super) fn has_too_many_elements(message: &[u8]) -> bool {
+    let mut tree = JsonTreeSize::default();
+    tree.scan(message);
+    tree.bytes > MAX_TREE_BYTES
+}
 
 pub(super) fn check(arguments: &JsonObject) -> Result<(), Refusal> {
     let bytes = field_bytes(arguments);

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::arguments::rejected;
 use super::result::Refusal;
-use super::text::{encode_value, is_json, text_of};
+use super::text::{container, encode_value, is_json, unescaped};
 
 const JSON_ESCAPES: &str = "Within a JSON list or object, write quotes and line breaks with JSON's escapes.";
 
@@ -48,10 +48,8 @@ impl Change<'_> {
     /// The new value, or why there is none. With `json`, a missing value becomes a list, and an item is parsed.
     pub(super) fn apply(self, value: Option<&[u8]>, json: bool) -> Result<Vec<u8>, String> {
         let value = value.unwrap_or(if json { b"[]" } else { b"" });
-        if str::from_utf8(value).is_err() {
-            return Err("The value is binary.".to_owned());
-        }
-        let shown = text_of(value);
+        let Ok(text) = str::from_utf8(value) else { return Err("The value is binary.".to_owned()) };
+        let shown = unescaped(text);
         if !is_json(&shown) {
             let edited = self.apply_to_text(&shown)?;
             // A first line that looks like JSON must still be a text for the next edit.
@@ -94,16 +92,20 @@ impl Change<'_> {
         let Self::Append(item) = self else {
             let edited =
                 self.apply_to_text(document).map_err(|problem| format!("{problem} {JSON_ESCAPES}"))?;
-            return is_json(&edited)
-                .then_some(edited)
-                .ok_or_else(|| format!("The value would no longer be valid JSON. {JSON_ESCAPES}"));
+            if !is_json(&edited) {
+                return Err(format!("The value would no longer be valid JSON. {JSON_ESCAPES}"));
+            }
+            if let Some(kind) = container(document).filter(|kind| container(&edited) != Some(kind)) {
+                return Err(format!("The value must remain a JSON {kind}. Change a passage inside it."));
+            }
+            return Ok(edited);
         };
         let Some(items) = document.trim_end().strip_suffix(']').map(str::trim_end) else {
             return Err(
                 "The value is neither a text nor a list. Use `old` and `new`, or memory_update.".into()
             );
         };
-        let item = if json { text_of(&encode_value(item, true)) } else { json!(item).to_string() };
+        let item = if json { unescaped(&encode_value(item, true)) } else { json!(item).to_string() };
         let listed = &items.trim_start()[1..];
         let indent = &listed[..listed.len() - listed.trim_start().len()];
         let separator = match listed {
@@ -156,6 +158,7 @@ mod tests {
             (r#""a\nb""#, r"a\nb", "c", Some(r#""c""#)),
             (r#"{"z": "\u0447", "a": 1}"#, "ч", "ж", Some(r#"{"z": "ж", "a": 1}"#)),
             (r#"{"a": 1}"#, "1", "1,", None),
+            ("[1]", "[1]", r#"{"a": 1}"#, None),
         ] {
             assert_eq!(apply(Replace { old, new }, Some(value), false).as_deref(), expected, "{value}");
         }

@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 
 use super::change::{Change, EditArguments};
 use super::memory::write_failed;
+use super::partial_reads::Text;
 use super::recipes::key_reused;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
-use super::text::{is_meant_as_json, json_error};
+use super::text::json_error;
 use crate::service::Service;
 use crate::service::content::{Condition, Content};
 use crate::service::keys::{checked_client_key, new_idempotency_key};
@@ -107,8 +108,10 @@ impl Session {
             service: &self.service,
             is_in_turn: false,
         };
-        let mut applied = json!({ "version": self.repeat(&mut call).await? });
-        let item = append.as_deref().filter(|item| *json && is_meant_as_json(item));
+        let version = self.repeat(&mut call).await?;
+        self.partial_reads().note_edit(Text::Value(&edit.key), version);
+        let mut applied = json!({ "version": version });
+        let item = append.as_deref().filter(|_| *json);
         if let Some(error) = item.and_then(json_error) {
             let hint = format!(
                 "The item is not valid JSON ({error}), so it was added as a text. If you meant an object or a list, \

@@ -52,6 +52,12 @@ pub(super) fn fit_page(items: &mut Vec<Value>, field: &str, max_bytes: Option<u3
     true
 }
 
+/// Shortens a text that the model has not asked for.
+pub(super) fn excerpt(mut item: Value, field: &str) -> Value {
+    truncate(&mut item, field, 0, MAX_BYTES);
+    item
+}
+
 fn truncate(item: &mut Value, field: &str, offset: usize, length: usize) {
     let Some(text) = item[field].as_str() else { return };
     let bytes = text.len();

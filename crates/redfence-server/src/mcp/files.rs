@@ -141,7 +141,7 @@ impl Session {
         let Some(text) = text else { return Ok(json!({ "exists": false, "content": null })) };
         let digest = hex_digest(&text);
         let mut read = part.of(json!({ "exists": true, "content": text }), "content");
-        self.partial_reads().note(Text::File { digest: &digest }, &read, "content");
+        self.partial_reads().note(Text::File(&file.resolved), &digest, &read, "content");
         // A later part may come from a newer content than the first.
         if !part.is_continuation() {
             read["digest"] = digest.into();
@@ -184,7 +184,7 @@ impl Session {
         let apply = |old: Option<String>| {
             let new = change.apply(old.as_deref(), format).and_then(|new| match change {
                 FileChange::Write { expected_digest: Some(digest), .. } => {
-                    self.partial_reads().check_file(digest, &new).map(|()| new)
+                    self.partial_reads().check(Text::File(&file.resolved), digest).map(|()| new)
                 }
                 _ => Ok(new),
             });
@@ -213,6 +213,10 @@ impl Session {
         let joined = Some(project.directory.join(&relative))
             .filter(|path| project.allows(path))
             .ok_or_else(forbidden)?;
+        if project.is_store_file(&joined) {
+            let hint = "This file belongs to the store of the shared memory. Use the memory tools instead.";
+            return Err(Refusal::new("forbidden", hint));
+        }
         let resolved = match files::lock_name(&joined) {
             Err(error) if is_not_found(&error) => joined,
             name => PathBuf::from(name.map_err(refusal)?),

@@ -1,6 +1,6 @@
 //! The locks of one session, and the agents that they belong to.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -16,6 +16,12 @@ use crate::service::leases::{LocalLease, LocalLeases};
 
 /// How many losses wait for the next call of their agent. The oldest are dropped.
 const MAX_UNREPORTED_LOSSES: usize = 1_000;
+
+/// How many locks one session can hold. Every result lists them.
+pub(super) const MAX_LOCKS: usize = 100;
+
+/// Of how many keys a lock remembers the read. A result for any other needs its version or a read under its claim.
+const MAX_READS: usize = 10_000;
 
 /// One call of `lock_acquire`.
 pub(super) struct AcquireCall {
@@ -59,6 +65,8 @@ pub(super) struct LockHandle {
     pub(super) file_lock: Option<SessionLease>,
     pub(super) hold: Arc<HoldDeadline>,
     request: Arc<AcquireCall>,
+    /// The version of each key that was read under this lock.
+    reads: HashMap<String, u64>,
     /// A loss that the nodes have reported before the renewal noticed it.
     lost: Option<LostReason>,
     tasks: Vec<AbortOnDropHandle<()>>,
@@ -87,7 +95,7 @@ impl LockHandle {
                 release_second.await;
             })));
         }
-        Self { held, file_lock, hold, request, lost: None, tasks }
+        Self { held, file_lock, hold, request, reads: HashMap::new(), lost: None, tasks }
     }
 
     pub(super) fn leases(&self) -> Vec<Lease> {
@@ -159,14 +167,21 @@ impl HeldLocks {
         request
     }
 
-    /// Keeps a lock, and returns its `lock_id`.
-    pub(super) fn insert(&mut self, handle: LockHandle) -> String {
+    pub(super) fn is_full(&self) -> bool {
+        self.still_held().count() >= MAX_LOCKS
+    }
+
+    /// Keeps a lock, and returns its `lock_id`. Releases it instead if the session [is full](Self::is_full).
+    pub(super) fn insert(&mut self, handle: LockHandle) -> Option<String> {
+        if self.is_full() {
+            return None;
+        }
         self.pending.retain(|request| request.as_ptr() != Arc::as_ptr(&handle.request));
         // The ID is short, so that a model can copy it, and random, so that it differs from those of earlier
         // sessions.
         let id = format!("lock-{:08x}", redfence::memory::new_operation().0 as u32);
         self.handles.insert(id.clone(), handle);
-        id
+        Some(id)
     }
 
     /// The lock with this ID, unless it is lost.
@@ -180,6 +195,20 @@ impl HeldLocks {
         // Otherwise the release of one lock would abandon the other.
         handle.tasks.clear();
         Some(handle)
+    }
+
+    /// Notes a read under the lock that a call names, if any. Without `replaces`, an earlier read stays.
+    pub(super) fn note_read(&mut self, id: Option<&str>, key: &str, version: u64, replaces: bool) {
+        let Some(LockHandle { reads, .. }) = id.and_then(|id| self.handles.get_mut(id)) else { return };
+        match reads.get_mut(key) {
+            Some(known) if replaces => *known = version,
+            Some(_) => {}
+            None => reads.extend((reads.len() < MAX_READS).then(|| (key.to_owned(), version))),
+        }
+    }
+
+    pub(super) fn read_version(&self, id: Option<&str>, key: &str) -> Option<u64> {
+        self.handles.get(id?)?.reads.get(key).copied()
     }
 
     pub(super) fn mark_lost(&mut self, id: &str, reason: LostReason) {

@@ -1,6 +1,7 @@
 //! Tools for locks.
 
 use std::collections::HashSet;
+use std::path::Path;
 use std::time::Duration;
 
 use redfence::lock::error::AcquireError;
@@ -13,8 +14,8 @@ use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::held::{LockHandle, SessionLease};
-use super::paths::lock_prefix;
+use super::held::{LockHandle, MAX_LOCKS, SessionLease};
+use super::paths::{existing_file, lock_prefix};
 use super::progress::{MAX_WAIT_S, capped_wait, progress};
 use super::result::Refusal;
 use super::session::{Session, not_held};
@@ -121,6 +122,9 @@ impl Session {
         let Acquire { resource, purpose, wait_s } = arguments;
         let lock = self.service.lock_target(&self.client, resource)?;
         self.verify_by_name(resource).await;
+        if self.held().is_full() {
+            return Err(too_many_locks());
+        }
         let request = self.held().request(&self.caller, resource);
         let identical = || self.held().identical(&self.caller, resource, purpose);
         let earlier = identical();
@@ -149,7 +153,8 @@ impl Session {
         let wait_left = wait.saturating_sub(self.service.clock.now().since(started));
         let file_lock = self.acquire_file_lock(resource, options, wait_left).await?;
         let handle = LockHandle::new(held, file_lock, self.new_hold(), request);
-        let id = self.held().insert(handle);
+        // Parallel calls may have filled the session meanwhile.
+        let id = self.held().insert(handle).ok_or_else(too_many_locks)?;
         let mut granted =
             json!({ "lock_id": id, "released_by_itself_after_s": self.terms.max_hold.as_secs() });
         if self
@@ -180,8 +185,17 @@ impl Session {
         }
     }
 
+    /// The lock that programs take to update the file to which this name leads, unless it has the same name.
     fn file_lock_name(&self, resource: &str) -> Option<String> {
-        self.project.as_ref()?.file_lock_name(resource)
+        // The server's files are not those of a client over HTTP.
+        if self.is_over_http {
+            return None;
+        }
+        let file = match &self.project {
+            Some(project) => project.locked_file(resource)?,
+            None => existing_file(Path::new(resource))?,
+        };
+        Some(file.to_string_lossy().into_owned()).filter(|name| name != resource)
     }
 
     async fn inspect(&self, name: &str) -> Result<Overview, Refusal> {
@@ -233,12 +247,16 @@ impl Session {
             let hint = "The lock service does not answer. Try again later.";
             return Err(Refusal::new("unavailable", hint).retry_after(5));
         }
-        let held = || listing.locks.iter().filter(|(_, lock)| lock.state != LockState::Free);
+        let held = || {
+            listing
+                .locks
+                .iter()
+                .filter(|(name, lock)| lock.state != LockState::Free && name.starts_with(prefix))
+        };
         // A file that is locked under both of its names is listed once.
         let file_locks: HashSet<_> = held().filter_map(|(name, _)| self.file_lock_name(name)).collect();
-        let mut matching = held().filter(|&(name, _)| {
-            name.starts_with(prefix) && Some(name) > after.as_ref() && !file_locks.contains(name)
-        });
+        let mut matching =
+            held().filter(|&(name, _)| Some(name) > after.as_ref() && !file_locks.contains(name));
         let page = matching.by_ref().take(PAGE_SIZE).map(|(name, lock)| {
             let (state, holder) = (lock.state.to_string(), self.service.leases.label(name, lock));
             with_holder(holder, json!({ "resource": name, "state": state }))
@@ -288,6 +306,13 @@ impl Session {
             }
         }
     }
+}
+
+fn too_many_locks() -> Refusal {
+    let hint = format!(
+        "This connection holds {MAX_LOCKS} locks, which is the most. Call lock_release for some first."
+    );
+    Refusal::new("busy", hint).retry_after(30)
 }
 
 fn with_holder(label: Option<String>, mut lock: Value) -> Value {

@@ -8,17 +8,16 @@ use rmcp::{tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::excerpts::{Part, fit_page};
+use super::excerpts::{Part, excerpt, fit_page};
 use super::partial_reads::Text;
-use super::reads::Reader;
-use super::replaced_json::NewText;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
-use super::text::{encode_value, text_of};
+use super::text::{encode_value, with_text};
 use crate::EmbedderError;
 use crate::service::claim_reads::{ClaimReads, parse_claim_id};
 use crate::service::client::Right;
 use crate::service::content::{Condition, Content};
+use crate::service::embeddings::Computed;
 use crate::service::keys::new_idempotency_key;
 use crate::service::memory::describe_and_log;
 use crate::service::write::WriteOutcome;
@@ -34,7 +33,7 @@ struct ReadValue {
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
     lock_id: Option<String>,
-    /// The `claim_id`, if you work on a task. Its results then expect the version that you read.
+    /// The `claim_id`, if you work on a task. Its results can replace only values read with it.
     #[serde(default)]
     claim_id: Option<String>,
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
@@ -102,14 +101,14 @@ struct Find {
 
 #[tool_router(router = memory_tools, vis = "pub(super)")]
 impl Session {
-    /// Read a shared value and its version. Call this immediately before memory_update.
+    /// Read a shared value and its version. Call this just before memory_update.
     #[tool(annotations(read_only_hint = true))]
     async fn memory_read(&self, Parameters(arguments): Parameters<ReadValue>) -> CallToolResult {
         let read = self.read(&arguments).await;
         self.respond(read)
     }
 
-    /// Replace a shared value, unless it has changed since you read it. No lock is needed. To add to it, use
+    /// Replace a shared value that you have read whole, unless it has changed. No lock is needed. To add to it, use
     /// memory_edit.
     #[tool(annotations(read_only_hint = false, idempotent_hint = true))]
     async fn memory_update(&self, Parameters(update): Parameters<Update>) -> CallToolResult {
@@ -153,12 +152,13 @@ impl Session {
             Read::Missing { version } => (json!({ "value": null, "version": version }), version),
             Read::Fenced { seen } => return Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
         };
-        self.partial_reads().note(Text::Value { key: &arguments.key, version }, &item, "value");
+        self.partial_reads().note(Text::Value(&arguments.key), version, &item, "value");
+        // A later part may come from a newer version than the first.
         let replaces = !arguments.part.is_continuation();
         if let Some(claim_reads) = self.claim_reads(arguments.claim_id.as_deref()) {
             claim_reads.note_read(&arguments.key, version, replaces).await.map_err(refusal_without_effect)?;
         }
-        self.reads().note_read(self.reader(arguments.lock_id.as_deref()), &arguments.key, version, replaces);
+        self.held().note_read(arguments.lock_id.as_deref(), &arguments.key, version, replaces);
         Ok(item)
     }
 
@@ -200,8 +200,7 @@ impl Session {
             );
         }
         for (entry, item) in page.entries.iter().zip(&items) {
-            self.partial_reads().note(Text::Value { key: &entry.key, version: entry.version }, item, "value");
-            self.reads().note_hit(&self.caller.agent, &entry.key, entry.version, item["truncated"] != true);
+            self.partial_reads().note(Text::Value(&entry.key), entry.version, item, "value");
         }
         let more = page.more || items.len() < page.entries.len();
         let mut found = json!({ "more": more });
@@ -233,33 +232,26 @@ impl Session {
         let writer = self.service.writer(&self.client, &update.key)?.under_claim(claimed.as_ref());
         let idempotency_key = update.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
         let scoped = self.scoped_key(Some(&idempotency_key))?.unwrap_or_default();
-        self.partial_reads().check_value(&update.key, update.expected_version, update.value.as_bytes())?;
         let value = encode_value(&update.value, update.json);
         let content = Content {
-            value: Some(&value),
+            value: Some(value.as_bytes()),
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
         };
         let (lock, condition) = (update.lock_id.as_deref(), Condition::Version(update.expected_version));
         let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
         let failed = |error| write_failed(error, &idempotency_key);
-        let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
         self.refuse_budget(&update.key).await?;
-        let new = NewText { key: &update.key, text: &update.value, json: update.json };
-        let hint = self.check_replaced(new, Some(update.expected_version)).await?;
-        let computed = match update.embedding {
-            Some(_) => Ok(None),
-            None => self
-                .service
-                .embeddings
-                .required(
-                    &**self.service.memory.store(),
-                    (&update.key, update.expected_version),
-                    &update.value,
-                    &value,
-                )
-                .await
-                .map_err(Refusal::from),
+        let stored = self.stored(&update.key).await?;
+        let checked = self.check_replacement(&update.key, &stored, update.expected_version, &update.value);
+        let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
+        let computed = match &checked {
+            Ok(encoded) => {
+                let value = encoded.as_deref().unwrap_or(value.as_bytes());
+                write.encode_as(0, value);
+                self.required_embeddings(update, value).await
+            }
+            Err(refusal) => Err(refusal.clone()),
         };
         let is_keyed = update.idempotency_key.is_some();
         let outcome = match computed {
@@ -275,45 +267,38 @@ impl Session {
             Err(refusal) if is_keyed => write.recall().await.map_err(failed)?.ok_or(refusal)?,
             Err(refusal) => return Err(refusal),
         };
-        let (value, version) = match outcome {
+        match outcome {
             WriteOutcome::Applied { version } => {
                 self.note_own_write(update, version).await;
                 let mut applied = json!({ "version": version });
                 if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
                 }
-                if let Some(hint) = hint {
-                    applied["hint"] = hint.into();
+                Ok(applied)
+            }
+            WriteOutcome::Conflict { key, value, version, reserved } => {
+                let current = with_text(json!({ "version": version }), "value", value.as_deref());
+                let current = excerpt(current, "value");
+                if writer.may_read() {
+                    self.partial_reads().note(Text::Value(key), version, &current, "value");
                 }
-                return Ok(applied);
+                Err(conflict(current, reserved, writer.may_read()))
             }
-            WriteOutcome::Conflict { value, version, reserved: false, .. } => {
-                (value.as_deref().map(text_of), version)
-            }
-            WriteOutcome::Conflict { value, version, reserved: true, .. } => {
-                let hint = "A lock holder or another update is changing this value, so this write was refused. \
-                            Read it again later, and do not reuse the idempotency_key.";
-                let current = json!({ "value": value.as_deref().map(text_of), "version": version });
-                return Err(Refusal::new("conflict", hint).retry_after(5).with(current));
-            }
-            WriteOutcome::Fenced { seen, .. } => return Err(self.fenced(lock, seen).await),
+            WriteOutcome::Fenced { seen, .. } => Err(self.fenced(lock, seen).await),
             WriteOutcome::Reused => {
                 let hint = "This idempotency_key belongs to a different write, so this one was refused. Use a new one.";
-                return Err(Refusal::new("idempotency_key_reused", hint));
+                Err(Refusal::new("idempotency_key_reused", hint))
             }
-        };
-        let next = match writer.may_read() {
-            true => "Put your change into the value below and",
-            false => "You may not read the current value. To overwrite it anyway,",
-        };
-        let hint = format!(
-            "Somebody else has changed this meanwhile, so this write was refused. {next} \
-             call memory_update again with expected_version {version}. If that keeps happening, call lock_acquire \
-             with this key, and then memory_read with its lock_id and reserve."
-        );
-        let current = json!({ "value": value, "version": version });
-        self.partial_reads().note(Text::Value { key: &update.key, version }, &current, "value");
-        Err(Refusal::new("conflict", hint).with(current))
+        }
+    }
+
+    async fn required_embeddings(&self, update: &Update, value: &[u8]) -> Result<Option<Computed>, Refusal> {
+        if update.embedding.is_some() {
+            return Ok(None);
+        }
+        let store = &**self.service.memory.store();
+        let replaced = (update.key.as_str(), update.expected_version);
+        Ok(self.service.embeddings.required(store, replaced, &update.value, value).await?)
     }
 
     /// The memory that a claim fences, if the model names one.
@@ -321,10 +306,6 @@ impl Session {
         let Some(id) = claim_id else { return Ok(None) };
         let (queue, claim) = parse_claim_id(id).ok_or_else(Refusal::malformed_claim_id)?;
         Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced_without_reads(&claim)))
-    }
-
-    fn reader<'a>(&'a self, lock_id: Option<&'a str>) -> Reader<'a> {
-        Reader { agent: &self.caller.agent, lock_id }
     }
 
     /// The reads under a claim, if the model names one.
@@ -335,9 +316,10 @@ impl Session {
 
     /// Lets a later result build on the model's own update.
     async fn note_own_write(&self, update: &Update, version: u64) {
-        self.reads().note_write(self.reader(update.lock_id.as_deref()), &update.key, version);
+        self.partial_reads().note_whole(Text::Value(&update.key), version);
+        self.held().note_read(update.lock_id.as_deref(), &update.key, version, true);
         if let Some(claim_reads) = self.claim_reads(update.claim_id.as_deref()) {
-            // If this fails, the result expects an earlier read of the claim, or else the session's.
+            // If this fails, the result is refused until the key is read again.
             let _ = claim_reads.note_read(&update.key, version, true).await;
         }
     }
@@ -351,6 +333,31 @@ impl From<EmbedderError> for Refusal {
             None => refusal,
         }
     }
+}
+
+/// `current` has the version, and what may be shown of the value.
+fn conflict(current: Value, is_reserved: bool, may_read: bool) -> Refusal {
+    if is_reserved {
+        let hint = "A lock holder or another update is changing this value, so this write was refused. \
+                    Read it again later, and do not reuse the idempotency_key.";
+        return Refusal::new("conflict", hint).retry_after(5).with(current);
+    }
+    let again = format!("call memory_update again with expected_version {}", current["version"]);
+    let next = if !may_read {
+        format!("You may not read the current value. To overwrite it anyway, {again}.")
+    } else if current["binary"] == true {
+        "The value is binary, and only a program can replace it. Use another key.".to_owned()
+    } else if current["truncated"] == true {
+        "The value below is an excerpt. Use memory_edit, or call memory_read and put your change into the whole value."
+            .to_owned()
+    } else {
+        format!("Put your change into the value below and {again}.")
+    };
+    let hint = format!(
+        "Somebody else has changed this meanwhile, so this write was refused. {next} If that keeps happening, call \
+         lock_acquire with this key, and then memory_read with its lock_id and reserve."
+    );
+    Refusal::new("conflict", hint).with(current)
 }
 
 pub(super) fn write_failed(error: StoreError, idempotency_key: &str) -> Refusal {
@@ -367,7 +374,8 @@ pub(super) fn write_failed(error: StoreError, idempotency_key: &str) -> Refusal 
 }
 
 fn entry_json(entry: &Entry) -> Value {
-    let mut item = json!({ "key": entry.key, "version": entry.version, "value": text_of(&entry.value) });
+    let mut item =
+        with_text(json!({ "key": entry.key, "version": entry.version }), "value", Some(&entry.value));
     if let Some(score) = entry.score {
         item["score"] = score.into();
     }

@@ -28,9 +28,8 @@ mod paths;
 mod progress;
 mod project;
 mod queues;
-mod reads;
 mod recipes;
-mod replaced_json;
+mod replacement;
 mod result;
 mod results;
 #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only HTTP sessions keep results"))]

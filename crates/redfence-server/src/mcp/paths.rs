@@ -28,6 +28,11 @@ pub(super) fn lock_prefix(project: &Path, prefix: &str) -> String {
     }
 }
 
+/// The canonical path of the file to which this one leads. It does not open the file.
+pub(super) fn existing_file(path: &Path) -> Option<PathBuf> {
+    path.canonicalize().ok().filter(|path| path.is_file())
+}
+
 fn resolve(path: &mut PathBuf, rest: &Path, links: &mut u32) {
     for part in rest.components() {
         match part {

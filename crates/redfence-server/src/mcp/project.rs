@@ -12,18 +12,18 @@ pub struct Project {
     pub(super) directory: PathBuf,
     /// Resolved, and relative to the directory.
     allowed_paths: Vec<String>,
+    /// The files of this process's SQLite store.
+    store_files: Vec<PathBuf>,
 }
 
 impl Project {
     /// `directory` must be a canonical path.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
-        Self { directory: directory.into(), allowed_paths: Vec::new() }
+        Self { directory: directory.into(), allowed_paths: Vec::new(), store_files: Vec::new() }
     }
 
     /// Lets the file tools reach this file or directory, but no `.git` below it.
     /// The path need not exist, and its links are resolved now.
-    ///
-    /// `lock_acquire` of a file then also takes the lock that programs take to update it.
     ///
     /// # Errors
     /// If the path is empty, or leads outside the project.
@@ -36,6 +36,29 @@ impl Project {
         })?;
         self.allowed_paths.push(relative);
         Ok(self)
+    }
+
+    /// Keeps the file tools from opening the files of this SQLite database, which must exist. A process that closes
+    /// such a file loses all its POSIX locks on it, including those that SQLite relies on.
+    #[must_use]
+    pub fn with_sqlite_store(mut self, database: &Path) -> Self {
+        let Some(database) = paths::existing_file(database) else { return self };
+        for suffix in ["", "-wal", "-shm", "-journal"] {
+            let mut file = database.clone().into_os_string();
+            file.push(suffix);
+            self.store_files.push(file.into());
+        }
+        self
+    }
+
+    /// Whether this resolved path is a file of the store, under any name.
+    #[cfg(unix)]
+    pub(super) fn is_store_file(&self, path: &Path) -> bool {
+        use std::os::unix::fs::MetadataExt;
+
+        let identity = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+        let wanted = identity(path);
+        self.store_files.iter().any(|file| file == path || (wanted.is_some() && identity(file) == wanted))
     }
 
     /// The lock name of a path, unless it leads outside.
@@ -59,14 +82,13 @@ impl Project {
         format!("The file tools reach only {:?}, and no .git below them.", self.allowed_paths)
     }
 
-    /// The lock that programs take to update the file with this lock name, if `lock_acquire` takes it too.
-    pub(super) fn file_lock_name(&self, lock_name: &str) -> Option<String> {
-        if self.allowed_paths.is_empty() || !is_inside(lock_name) {
-            return None;
-        }
+    /// The file that has this lock name, if it exists or the file tools can create it.
+    pub(super) fn locked_file(&self, lock_name: &str) -> Option<PathBuf> {
         let path = self.directory.join(lock_name);
-        let is_file = path.is_file() || (self.allows(&path) && !path.is_dir());
-        is_file.then(|| path.to_string_lossy().into_owned())
+        if is_inside(lock_name) && self.allows(&path) && !path.exists() {
+            return Some(path);
+        }
+        paths::existing_file(&path)
     }
 }
 

@@ -16,7 +16,7 @@ use super::excerpts::{Part, fit_page};
 use super::result::Refusal;
 use super::session::Session;
 use super::tasks::{Named, task_refusal};
-use super::text::text_of;
+use super::text::with_text;
 use crate::service::client::Right;
 
 /// The maximum number of tasks on one page. It is small because they all enter the model's context.
@@ -135,8 +135,7 @@ impl Session {
         let (name, task) = named.task()?;
         let queue = self.service.queue(&self.client, Right::Read, name)?;
         let payload = queue.payload(&task).await.map_err(task_refusal)?;
-        let mut read =
-            json!({ "task": task, "payload": payload.as_deref().map(text_of), "state": "unknown" });
+        let mut read = with_text(json!({ "task": task, "state": "unknown" }), "payload", payload.as_deref());
         let Some(status) = queue.status(&task).await.map_err(task_refusal)? else { return Ok(read) };
         read["state"] = status.state.to_string().into();
         read["attempts"] = status.attempts.into();
@@ -188,15 +187,13 @@ async fn page_of_tasks(
 fn open_task_json(task: &OpenTask) -> Value {
     let state = task.state().to_string();
     let holder = task.holder.as_ref().filter(|_| task.claimed);
-    let listed =
-        json!({ "task": task.task, "payload": text_of(&task.payload), "state": state, "holder": holder });
-    with_error(listed, task.error.as_deref())
+    let listed = json!({ "task": task.task, "state": state, "holder": holder });
+    with_error(with_text(listed, "payload", Some(&task.payload)), task.error.as_deref())
 }
 
 fn dead_task_json(task: &DeadTask) -> Value {
-    let payload = text_of(&task.payload);
-    let listed = json!({ "task": task.task, "payload": payload, "state": "dead", "attempts": task.attempts });
-    with_error(listed, task.error.as_deref())
+    let listed = json!({ "task": task.task, "state": "dead", "attempts": task.attempts });
+    with_error(with_text(listed, "payload", Some(&task.payload)), task.error.as_deref())
 }
 
 fn with_error(mut task: Value, error: Option<&str>) -> Value {

@@ -1,24 +1,51 @@
 //! Completes a task with the results that a model has given.
 
-use redfence::memory::Read;
+use std::collections::HashMap;
+
 use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
+use rmcp::schemars::{self, JsonSchema};
+use serde::Deserialize;
 use serde_json::json;
 
-use super::reads::Reader;
 use super::recipes::key_reused;
 use super::result::{Refusal, without_effect};
 use super::session::Session;
+use super::text::encode_value;
 use crate::service::claim_reads::ClaimReads;
-use crate::service::results::TaskResult;
+use crate::service::client::Right;
+use crate::service::results::{MAX_RESULTS, TaskResult};
 use crate::service::write::WriteOutcome;
+
+/// A value to write.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+pub(super) struct NewResult {
+    /// The name of the value.
+    key: String,
+    /// The whole new value, as text.
+    value: String,
+    /// Set this if programs read the value, as in memory_update.
+    #[serde(default)]
+    json: bool,
+    /// The version that memory_read returned. Default: the one that you read with your `lock_id` or `claim_id`.
+    expected_version: Option<u64>,
+}
 
 /// One call of `task_complete`.
 pub(super) struct CompleteCall<'a> {
-    pub(super) results: Vec<TaskResult>,
+    pub(super) results: &'a [NewResult],
     pub(super) lock_id: Option<&'a str>,
     pub(super) is_keyed: bool,
-    /// The answer, unless an earlier call with the idempotency key has completed the task.
-    pub(super) malformed: Option<Refusal>,
+}
+
+/// What the stored values mean for the results.
+#[derive(Default)]
+struct Checked<'a> {
+    /// The index and the bytes of each result that is not stored as given.
+    encoded: Vec<(usize, Vec<u8>)>,
+    /// The keys whose present values were not read under the lock or the claim.
+    unread: Vec<&'a str>,
 }
 
 impl Session {
@@ -26,85 +53,126 @@ impl Session {
     pub(super) async fn complete(
         &self,
         queue: &TaskQueue,
-        (claim, claim_id): (&Claim, &str),
+        claim: &Claim,
         claim_reads: &ClaimReads<'_>,
-        CompleteCall { mut results, lock_id, is_keyed, malformed }: CompleteCall<'_>,
+        call: CompleteCall<'_>,
     ) -> Result<Result<(), Refusal>, TaskError> {
-        let agent = self.reads().claimant(&self.caller.agent, claim_id);
-        let writer = Reader { agent: &agent, lock_id };
+        let mut results = match self.allowed_results(call.results) {
+            Ok(results) => results,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let mut under_claim = HashMap::new();
         if results.iter().any(|result| result.expected.is_none()) {
-            let under_claim = claim_reads.versions().await.map_err(without_effect)?;
-            let reads = self.reads();
-            for result in results.iter_mut().filter(|result| result.expected.is_none()) {
-                let read = under_claim.get(&result.key).copied();
-                result.read_version = reads.version(writer, &result.key, read);
-            }
+            under_claim = claim_reads.versions().await.map_err(without_effect)?;
         }
-        for TaskResult { key, value, expected, read_version } in &results {
-            if let Some(version) = expected.or(*read_version)
-                && let Err(refusal) = self.partial_reads().check_value(key, version, value)
-            {
-                return Ok(Err(refusal));
-            }
-        }
+        let checked = self.check_results(&call, &under_claim, &mut results).await;
         // Without results, a lock has nothing to protect.
-        let lock_id = lock_id.filter(|_| !results.is_empty());
-        let write = self.service.completion(
-            queue,
-            claim,
-            &results,
-            lock_id.unwrap_or_default().as_bytes(),
-            is_keyed,
-        )?;
-        let outcome = match malformed {
-            None => self.submit(&write, lock_id, is_keyed).await?,
-            Some(refusal) if is_keyed => write.recall().await?.ok_or(refusal),
-            Some(refusal) => Err(refusal),
+        let lock_id = call.lock_id.filter(|_| !results.is_empty());
+        let attempt = lock_id.unwrap_or_default().as_bytes();
+        let mut write = self.service.completion(queue, claim, &results, attempt, call.is_keyed)?;
+        let outcome = match &checked {
+            Ok(checked) => {
+                for (index, value) in &checked.encoded {
+                    write.encode_as(*index, value);
+                }
+                self.submit(&write, lock_id, call.is_keyed).await?
+            }
+            // An earlier call with the idempotency key may have completed the task.
+            Err(refusal) => {
+                write.recall().await?.ok_or_else(|| refusal.clone().adding("The task is not completed."))
+            }
         };
         Ok(match outcome {
-            Ok(WriteOutcome::Applied { .. }) => {
-                self.note_own_results(writer, &results).await;
-                Ok(())
-            }
+            Ok(WriteOutcome::Applied { .. }) => Ok(()),
             Ok(WriteOutcome::Conflict { key, version, reserved, .. }) => {
-                let is_implied = results.iter().any(|result| result.key == key && result.expected.is_none());
-                Err(conflict(key, version, reserved, is_implied))
+                let unread = checked.as_ref().map_or(&[][..], |checked| &checked.unread);
+                Err(self.result_conflict(&call, key, version, reserved, unread))
             }
             Ok(WriteOutcome::Fenced { seen, .. }) => Err(self.fenced(lock_id, seen).await),
             Ok(WriteOutcome::Reused) => Err(key_reused()),
-            Err(lost) => Err(lost),
+            Err(refusal) => Err(refusal),
         })
     }
 
-    /// Lets a later result build on these. A repeated call has written nothing, so this compares the values.
-    async fn note_own_results(&self, writer: Reader<'_>, results: &[TaskResult]) {
-        for TaskResult { key, value: written, .. } in results {
-            let has_read = self.reads().version(writer, key, None).is_some();
-            if has_read
-                && let Ok(Read::Value { value, version }) = self.service.memory.store().read(key, None).await
-                && value == *written
-            {
-                self.reads().note_write(writer, key, version);
-            }
+    fn allowed_results(&self, given: &[NewResult]) -> Result<Vec<TaskResult>, Refusal> {
+        let mut results = Vec::new();
+        for NewResult { key, value, json, expected_version } in given {
+            let value = encode_value(value, *json).into_bytes();
+            results.push(TaskResult::new(&self.client, key.clone(), value, *expected_version)?);
         }
+        Ok(results)
     }
-}
 
-fn conflict(key: &str, version: u64, reserved: bool, is_implied: bool) -> Refusal {
-    let error = match reserved {
-        true => format!("a lock holder or another update is changing {key:?}, so no result was written"),
-        false => TaskError::Conflict { key: key.to_owned(), version }.to_string(),
-    };
-    let mut hint = format!(
-        "{error}. You still have the task. Read that value again with memory_read, put your change into it, and call again."
-    );
-    if is_implied {
-        hint += " Pass the version that you read as expected_version, or pass your claim_id and any lock_id to \
-                 memory_read.";
+    /// Gives each result without an expected version the one on which it is based. The store compares them, so
+    /// that an ended claim or a lost lock is reported first.
+    async fn check_results<'a>(
+        &self,
+        call: &CompleteCall<'a>,
+        under_claim: &HashMap<String, u64>,
+        results: &mut [TaskResult],
+    ) -> Result<Checked<'a>, Refusal> {
+        let mut checked = Checked::default();
+        // The write refuses any more.
+        for (index, (given, result)) in call.results.iter().zip(results).enumerate().take(MAX_RESULTS) {
+            let key = given.key.as_str();
+            let stored = self.stored(key).await?;
+            let under_lock = self.held().read_version(call.lock_id, key);
+            let read = under_lock.or(under_claim.get(key).copied());
+            // No value has version 0, so an unread result replaces none.
+            let without_value = if stored.value.is_none() { stored.version } else { 0 };
+            let expected = given.expected_version.or(read).unwrap_or(without_value);
+            if given.expected_version.is_none() {
+                result.read_version = Some(expected);
+                if expected != stored.version && stored.value.is_some() {
+                    checked.unread.push(key);
+                    continue;
+                }
+            }
+            let encoded = self.check_replacement(key, &stored, expected, &given.value)?;
+            checked.encoded.extend(encoded.map(|value| (index, value)));
+        }
+        Ok(checked)
     }
-    if reserved || is_implied {
-        hint += " Do not reuse the idempotency_key.";
+
+    /// It tells the version only to a client that cannot read it, since a model would pass it without reading.
+    fn result_conflict(
+        &self,
+        call: &CompleteCall<'_>,
+        key: &str,
+        version: u64,
+        is_reserved: bool,
+        unread: &[&str],
+    ) -> Refusal {
+        let is_stated = call.results.iter().any(|given| given.key == key && given.expected_version.is_some());
+        let problem = if is_reserved {
+            format!("A lock holder or another update is changing {key:?}")
+        } else if is_stated {
+            format!("{key:?} has changed since you read it")
+        } else {
+            format!(
+                "{key:?} has a value that you have not read with your claim_id, or that has changed since"
+            )
+        };
+        let ids = if call.lock_id.is_some() { "claim_id and lock_id" } else { "claim_id" };
+        let with_version = if is_stated { " with the version that you read" } else { "" };
+        let next = if self.client.require(Right::Read, key).is_ok() {
+            format!(
+                "Call memory_read with this key and your {ids}, put your change into the value, and call \
+                 again{with_version}. Or change it with memory_edit, and omit this result."
+            )
+        } else {
+            format!("You may not read the value. To overwrite it anyway, pass expected_version {version}.")
+        };
+        let mut hint = format!("{problem}, so no result was written. You still have the task. {next}");
+        let mut details = json!({ "key": key });
+        if unread.iter().any(|other| *other != key) {
+            hint += " Do the same for each key in `unread`.";
+            details["unread"] = unread.into();
+        }
+        if call.is_keyed {
+            hint += " Do not reuse the idempotency_key.";
+        }
+        let refusal = Refusal::new("conflict", hint).with(details);
+        if is_reserved { refusal.retry_after(5) } else { refusal }
     }
-    let refusal = Refusal::new("conflict", hint).with(json!({ "key": key }));
-    if reserved { refusal.retry_after(5) } else { refusal }
 }

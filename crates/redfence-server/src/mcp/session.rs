@@ -24,7 +24,6 @@ use super::held::{HeldLocks, LockHandle};
 use super::hold::HoldDeadline;
 use super::partial_reads::PartialReads;
 use super::project::Project;
-use super::reads::AgentReads;
 use super::result::{Refusal, tool_result};
 use super::retention::ResultBudget;
 use super::settings::{Terms, Tools};
@@ -60,12 +59,11 @@ pub(crate) struct Session {
     pub(super) project: Option<Arc<Project>>,
     held: Arc<Mutex<HeldLocks>>,
     claims: Arc<Mutex<HeldClaims>>,
-    reads: Arc<Mutex<AgentReads>>,
     partial_reads: Arc<Mutex<PartialReads>>,
     recent_calls: Arc<RecentCalls>,
     tools: ToolRouter<Self>,
     max_version: ProtocolVersion,
-    is_over_http: bool,
+    pub(super) is_over_http: bool,
     retention: Option<ResultBudget>,
     /// Counts this session against `--max-sessions`.
     _permit: Option<Arc<OwnedSemaphorePermit>>,
@@ -83,7 +81,6 @@ impl Session {
             project: None,
             held: Arc::default(),
             claims: Arc::default(),
-            reads: Arc::default(),
             partial_reads: Arc::default(),
             recent_calls: Arc::default(),
             tools: ToolRouter::new(),
@@ -134,10 +131,6 @@ impl Session {
 
     pub(super) fn claims(&self) -> MutexGuard<'_, HeldClaims> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn reads(&self) -> MutexGuard<'_, AgentReads> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn partial_reads(&self) -> MutexGuard<'_, PartialReads> {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Empty, Stdin, Stdout};
 
-use super::call_size::MAX_MESSAGE_BYTES;
+use super::call_size::{MAX_MESSAGE_BYTES, has_too_many_elements};
 
 const READ_BYTES: usize = 64 << 10;
 
@@ -79,7 +79,9 @@ impl Transport<RoleServer> for Stdio {
             let line = std::mem::take(&mut self.line);
             let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line);
             let answer = if std::mem::take(&mut self.is_oversized) {
-                answer_oversized(line)
+                answer_oversized(&format!("more than {MAX_MESSAGE_BYTES} bytes"), line)
+            } else if has_too_many_elements(line) {
+                answer_oversized("too many elements", line)
             } else {
                 match serde_json::from_slice(line) {
                     Ok(message) => return Some(message),
@@ -104,10 +106,9 @@ struct Envelope {
     method: Option<IgnoredAny>,
 }
 
-fn answer_oversized(edges: &[u8]) -> Option<ServerJsonRpcMessage> {
-    let problem =
-        format!("The message has more than {MAX_MESSAGE_BYTES} bytes. This call did nothing. Send less.");
-    Some(ServerJsonRpcMessage::error(ErrorData::invalid_request(problem, None), Some(id_near_edge(edges)?)))
+fn answer_oversized(excess: &str, line: &[u8]) -> Option<ServerJsonRpcMessage> {
+    let problem = format!("The message has {excess}. This call did nothing. Send less.");
+    Some(ServerJsonRpcMessage::error(ErrorData::invalid_request(problem, None), Some(id_near_edge(line)?)))
 }
 
 /// `None` for a notification, and for a text that may be an echo of an earlier answer.

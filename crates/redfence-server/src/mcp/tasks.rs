@@ -16,16 +16,11 @@ use super::caller::REPEATED_CALL_WARNING;
 use super::claims::{MAX_RENEWED, RenewedClaim};
 use super::progress::{capped_wait, with_progress};
 use super::recipes::{key_reused, update_refusal};
-use super::replaced_json::NewText;
 use super::result::Refusal;
-use super::results::CompleteCall;
+use super::results::{CompleteCall, NewResult};
 use super::session::Session;
-use super::text::{encode_value, text_of};
+use super::text::with_text;
 use crate::service::claim_reads::{ClaimReads, claim_id, parse_claim_id};
-use crate::service::results::TaskResult;
-
-/// How many of a task's results get a hint.
-const MAX_HINTS: usize = 5;
 
 /// The queue to claim a task from.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -78,23 +73,6 @@ struct Complete {
     lock_id: Option<String>,
 }
 
-/// A value to write.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct NewResult {
-    /// The name of the value.
-    key: String,
-    /// The whole new value, as text.
-    value: String,
-    /// Set this if programs read the value, as in memory_update.
-    #[serde(default)]
-    json: bool,
-    /// The version that memory_read returned. Default: the one that you read with your `lock_id` or `claim_id`,
-    /// or else under your `agent` name. A key that you have not read is overwritten.
-    expected_version: Option<u64>,
-}
-
 enum ClaimEnd<'a> {
     Complete(CompleteCall<'a>),
     GiveBack(&'a GiveBack),
@@ -141,7 +119,7 @@ impl Named {
             (_, None, ..) => "task",
             _ => "number",
         };
-        Err(rejected(missing, "is required without claim_id"))
+        Err(rejected(missing, "is required without claim_id, so pass the claim_id from task_claim"))
     }
 }
 
@@ -172,19 +150,17 @@ impl Session {
     }
 
     /// Write the results of a claimed task and complete it, in one step. Prefer this to memory_update, after which
-    /// the task can still run again. If the call is rejected as stale, discard your results. If other agents share
-    /// this connection and you have no `agent` name, pass your `claim_id` to memory_read, or give each result its
-    /// `expected_version`; otherwise you can overwrite their work.
+    /// the task can still run again. If the call is rejected as stale, discard your results. To replace an
+    /// existing value, first call memory_read with your `claim_id`. To add to one, use memory_edit.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn task_complete(
         &self,
         Parameters(Complete { done, results, lock_id }): Parameters<Complete>,
     ) -> CallToolResult {
-        let completed = self.complete_task(&done, &results, lock_id.as_deref()).await;
-        self.respond(completed.map(|hints| match hints.is_empty() {
-            true => json!({ "completed": true }),
-            false => json!({ "completed": true, "hint": hints.join(" ") }),
-        }))
+        let is_keyed = done.idempotency_key.is_some();
+        let call = CompleteCall { results: &results, lock_id: lock_id.as_deref(), is_keyed };
+        let completed = self.end_claim(&done, ClaimEnd::Complete(call)).await;
+        self.respond(completed.map(|()| json!({ "completed": true })))
     }
 
     /// Give back a claimed task that you will not finish, so that it can be claimed again.
@@ -218,9 +194,10 @@ impl Session {
         let holder = if self.caller.agent.is_empty() { "model" } else { &self.caller.agent };
         let ttl = take.claim_s.map_or(self.terms.ttl, Duration::from_secs);
         let claim_json = |claim: &Claim, attempt: Option<u32>| {
-            let (payload, id) = (text_of(&claim.payload), claim_id(&take.queue, claim));
-            self.reads().note_claim(&self.caller.agent, &id);
-            json!({ "task": claim.task, "payload": payload, "number": claim.number, "attempt": attempt, "claim_id": id })
+            let id = claim_id(&take.queue, claim);
+            let claimed =
+                json!({ "task": claim.task, "number": claim.number, "attempt": attempt, "claim_id": id });
+            with_text(claimed, "payload", Some(&claim.payload))
         };
         if !take.renew.unwrap_or(take.claim_s.is_none()) {
             let claimed = queue.claim_in_detail(holder, ttl).await.map_err(task_refusal)?;
@@ -243,39 +220,6 @@ impl Session {
             claimed["hint"] = REPEATED_CALL_WARNING.into();
         }
         Ok(Some(claimed))
-    }
-
-    /// Returns the hints on its results.
-    async fn complete_task(
-        &self,
-        done: &Done,
-        given: &[NewResult],
-        lock_id: Option<&str>,
-    ) -> Result<Vec<String>, Refusal> {
-        let mut results = Vec::new();
-        for NewResult { key, value, json, expected_version } in given {
-            results.push(TaskResult::new(
-                &self.client,
-                key.clone(),
-                encode_value(value, *json),
-                *expected_version,
-            )?);
-        }
-        let mut hints = Vec::new();
-        let mut malformed = None;
-        for NewResult { key, value, json, expected_version } in given {
-            match self.check_replaced(NewText { key, text: value, json: *json }, *expected_version).await {
-                Ok(Some(hint)) if hints.len() < MAX_HINTS => hints.push(hint),
-                Ok(_) => {}
-                Err(refusal) => {
-                    malformed = Some(refusal.adding("The task is not completed."));
-                    break;
-                }
-            }
-        }
-        let call = CompleteCall { results, lock_id, is_keyed: done.idempotency_key.is_some(), malformed };
-        self.end_claim(done, ClaimEnd::Complete(call)).await?;
-        Ok(hints)
     }
 
     /// Says why a claim has found no task.
@@ -310,9 +254,7 @@ impl Session {
         let renewed = self.claims().remove(&id);
         let claim_reads = ClaimReads::new(&self.service.memory, name, &claim);
         let ended = match ending {
-            ClaimEnd::Complete(call) => {
-                Box::pin(self.complete(&queue, (&claim, &id), &claim_reads, call)).await
-            }
+            ClaimEnd::Complete(call) => Box::pin(self.complete(&queue, &claim, &claim_reads, call)).await,
             ClaimEnd::GiveBack(back) => {
                 let delay = Duration::from_secs(back.delay_s.into());
                 match (back.error.as_deref(), back.delay_s) {
@@ -329,7 +271,6 @@ impl Session {
         };
         if matches!(ended, Ok(Ok(())) | Err(TaskError::Stale { .. })) {
             renewed.into_iter().for_each(RenewedClaim::stop);
-            self.reads().end_claim(&id);
             claim_reads.forget().await;
         } else if let Some(renewed) = renewed {
             self.claims().insert(id, renewed);

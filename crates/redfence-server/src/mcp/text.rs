@@ -1,7 +1,7 @@
 //! Converts between stored bytes and the text that a model reads and writes.
 
 use serde::de::IgnoredAny;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The length of `\u0416`.
 const ESCAPE_BYTES: usize = 6;
@@ -14,39 +14,42 @@ pub(super) fn json_error(text: &str) -> Option<serde_json::Error> {
     serde_json::from_str::<IgnoredAny>(text).err()
 }
 
-/// Whether it begins as a list, an object, or a block of code around one.
-pub(super) fn is_meant_as_json(text: &str) -> bool {
-    let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
-    ["[", "{", "```", "~~~"].iter().any(|mark| start.starts_with(mark))
+/// What a valid JSON document is, if it is a list or an object.
+pub(super) fn container(document: &str) -> Option<&'static str> {
+    match document.trim_start().chars().next()? {
+        '[' => Some("list"),
+        '{' => Some("object"),
+        _ => None,
+    }
 }
 
 /// With `json`, text that is not JSON becomes a JSON string.
-pub(super) fn encode_value(text: &str, json: bool) -> Vec<u8> {
-    match json && !is_json(text) {
-        true => json!(text).to_string().into_bytes(),
-        false => text.into(),
-    }
+pub(super) fn encode_value(text: &str, json: bool) -> String {
+    if json && !is_json(text) { json!(text).to_string() } else { text.to_owned() }
 }
 
-/// A hint if [`encode_value`] makes a string of what was probably meant as an object or a list.
-pub(super) fn malformed_json_hint(key: &str, text: &str, json: bool) -> Option<String> {
-    let error = json_error(text)?;
-    (json && text.trim_start().starts_with(['{', '['])).then(|| {
-        format!(
-            "The value of {key:?} is not valid JSON ({error}), so it was stored as one JSON string. If you meant an \
-             object or a list, correct it and write it again."
-        )
-    })
+/// Adds a value or a payload to a result, as its `field`. Of one that is not UTF-8, it adds only the size.
+pub(super) fn with_text(mut result: Value, field: &str, stored: Option<&[u8]>) -> Value {
+    let Some(stored) = stored else {
+        result[field] = Value::Null;
+        return result;
+    };
+    if let Ok(text) = str::from_utf8(stored) {
+        result[field] = unescaped(text).into();
+    } else {
+        result["binary"] = true.into();
+        result["bytes"] = stored.len().into();
+    }
+    result
 }
 
 /// In JSON, decodes the escapes that Python writes for all characters outside ASCII. They cost many tokens.
-pub(super) fn text_of(value: &[u8]) -> String {
-    let text = String::from_utf8_lossy(value);
-    if !text.contains("\\u") || !is_json(&text) {
-        return text.into_owned();
+pub(super) fn unescaped(text: &str) -> String {
+    if !text.contains("\\u") || !is_json(text) {
+        return text.to_owned();
     }
     let mut decoded = String::with_capacity(text.len());
-    let mut rest = &*text;
+    let mut rest = text;
     while let Some(start) = rest.find('\\') {
         let (before, escaped) = rest.split_at(start);
         decoded.push_str(before);
@@ -82,8 +85,8 @@ mod tests {
 
     #[test]
     fn escapes_are_decoded_only_in_json_and_keep_its_meaning() {
-        let stored = br#"{"\u0447": "\ud83d\ude00 \\u0447 \u0022 \n \ud83d\u0447", "n": 1.0}"#;
-        assert_eq!(text_of(stored), r#"{"ч": "😀 \\u0447 \u0022 \n \ud83dч", "n": 1.0}"#);
-        assert_eq!(text_of(br"plain \u0447"), r"plain \u0447");
+        let stored = r#"{"\u0447": "\ud83d\ude00 \\u0447 \u0022 \n \ud83d\u0447", "n": 1.0}"#;
+        assert_eq!(unescaped(stored), r#"{"ч": "😀 \\u0447 \u0022 \n \ud83dч", "n": 1.0}"#);
+        assert_eq!(unescaped(r"plain \u0447"), r"plain \u0447");
     }
 }

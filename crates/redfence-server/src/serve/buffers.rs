@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connections::BusyGuard;
 use super::problem::Problem;
+use crate::service::json_size::JsonTreeSize;
 
 /// The name of the gauge.
 pub(super) const BUFFERED_BYTES: &str = "http_server_buffered_bytes";
@@ -242,29 +243,6 @@ fn budget_exhausted() -> Problem {
 
 fn stalled() -> Problem {
     Problem::new(StatusCode::REQUEST_TIMEOUT, "too_slow", "the body arrived too slowly; nothing was changed")
-}
-
-/// Estimates the memory for the tree of a JSON text, which can be a hundred times its length.
-#[derive(Default)]
-struct JsonTreeSize {
-    bytes: usize,
-    quoted: bool,
-    escaped: bool,
-}
-
-impl JsonTreeSize {
-    fn scan(&mut self, chunk: &[u8]) {
-        for byte in chunk {
-            match byte {
-                _ if self.escaped => self.escaped = false,
-                b'\\' => self.escaped = true,
-                b'"' => self.quoted = !self.quoted,
-                b',' | b':' if !self.quoted => self.bytes += 64,
-                b'[' | b'{' if !self.quoted => self.bytes += 512,
-                _ => {}
-            }
-        }
-    }
 }
 
 #[cfg(test)]

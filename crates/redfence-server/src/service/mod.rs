@@ -11,6 +11,7 @@ pub(crate) mod digest;
 pub(crate) mod embedder;
 pub(crate) mod embeddings;
 mod history;
+pub(crate) mod json_size;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;

@@ -13,7 +13,7 @@ use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
 
 /// A task's results are limited because the store writes them in one transaction, which can block other
 /// writers.
-const MAX_RESULTS: usize = 1000;
+pub(crate) const MAX_RESULTS: usize = 1000;
 
 /// A value that a client may write.
 pub(crate) struct TaskResult {

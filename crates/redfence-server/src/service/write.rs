@@ -261,6 +261,12 @@ impl<'a, T: Transaction> Write<'a, T> {
         self.parts.iter_mut().for_each(|part| part.read_version = version);
     }
 
+    /// Stores another encoding of a value. The request's digest stays, so a repetition still matches it.
+    #[cfg(feature = "mcp")]
+    pub(crate) fn encode_as(&mut self, index: usize, value: &'a [u8]) {
+        self.parts[index].put.action = Action::Set(value);
+    }
+
     /// See [`Transaction::recall`].
     pub(crate) async fn recall(&self) -> Result<Option<WriteOutcome<'a>>, T::Error> {
         let Some(earlier) = self.transaction.recall().await? else { return Ok(None) };

@@ -116,6 +116,27 @@ fn a_session_is_unknown_under_another_token() {
 }
 
 #[test]
+fn a_call_outside_a_session_is_refused_so_that_its_client_initializes_one() {
+    let daemon = Daemon::start(&[]);
+    let session = Session::open(&daemon, PLANNER);
+    let meta = json!({
+        "io.modelcontextprotocol/protocolVersion": "2025-11-25",
+        "io.modelcontextprotocol/clientInfo": { "name": "test", "version": "1" },
+        "io.modelcontextprotocol/clientCapabilities": {},
+    });
+    let arguments = json!({ "resource": "r", "purpose": "test" });
+    let params = json!({ "name": "lock_acquire", "arguments": arguments, "_meta": meta });
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }).to_string();
+    for id in [None, Some(session.id.as_str())] {
+        let mut headers = headers(PLANNER);
+        headers.push(("mcp-protocol-version", "2025-11-25"));
+        headers.extend(id.map(|id| ("mcp-session-id", id)));
+        let refusal = daemon.call("POST", "/mcp", &headers, call.as_bytes()).expect(400);
+        assert!(String::from_utf8_lossy(&refusal.bytes).contains("send initialize"));
+    }
+}
+
+#[test]
 fn every_tool_checks_the_prefix_and_the_right() {
     let daemon = Daemon::with_tokens(TOKENS, &["--tools", "tasks,budget"]);
     let allowed = |bearer| {

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::routing::{MethodRouter, any};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 
 use crate::mcp::http::{Endpoint, endpoint};
@@ -22,6 +25,7 @@ pub(super) fn route(server: &Arc<ServerState>) -> MethodRouter<Arc<ServerState>>
     let endpoints = Arc::<Mutex<BTreeMap<Arc<str>, Endpoint>>>::default();
     any(move |State(server): StateExtractor, client: Client, request: Request| async move {
         let opens_session = !request.headers().contains_key("mcp-session-id");
+        let request = require_session(request, opens_session).await?;
         if opens_session && sessions.available_permits() == 0 {
             return Err(too_many_sessions());
         }
@@ -54,6 +58,45 @@ pub(super) fn route(server: &Arc<ServerState>) -> MethodRouter<Arc<ServerState>>
         }
         Ok(response)
     })
+}
+
+/// What tells whether a message belongs to a session. Parsing it skips the arguments without decoding them.
+#[derive(Default, Deserialize)]
+struct Envelope {
+    method: Option<String>,
+    params: Option<Params>,
+}
+
+#[derive(Deserialize)]
+struct Params {
+    #[serde(rename = "_meta")]
+    meta: Option<Meta>,
+}
+
+#[derive(Deserialize)]
+struct Meta {
+    /// Protocol 2026-07-28 sends them with each request, which rmcp then serves outside any session.
+    #[serde(rename = "io.modelcontextprotocol/clientCapabilities")]
+    capabilities: Option<IgnoredAny>,
+}
+
+/// Refuses a call that would get a session of its own, whose locks and claims would end with the answer. After a 400
+/// that is no error of MCP, a client falls back on `initialize`.
+async fn require_session(request: Request, opens_session: bool) -> Result<Request, Problem> {
+    if request.method() != Method::POST {
+        return Ok(request);
+    }
+    let (parts, body) = request.into_parts();
+    // The admission has already read the body, within its limit.
+    let body = to_bytes(body, usize::MAX).await.map_err(|_| Problem::aborted())?;
+    let envelope: Envelope = serde_json::from_slice(&body).unwrap_or_default();
+    let capabilities = envelope.params.and_then(|params| params.meta?.capabilities);
+    let is_outside_session = opens_session || capabilities.is_some();
+    if is_outside_session && envelope.method.as_deref() != Some("initialize") {
+        let detail = "locks and claims need an MCP session; send initialize, and then its Mcp-Session-Id";
+        return Err(Problem::new(StatusCode::BAD_REQUEST, "invalid", detail));
+    }
+    Ok(Request::from_parts(parts, Body::from(body)))
 }
 
 fn too_many_sessions() -> Problem {

@@ -23,22 +23,18 @@ fn complete(session: &Session<'_>, claim_id: &Value, list: &str, more: &Value) -
 }
 
 #[test]
-fn a_result_expects_the_version_that_its_agent_has_read() {
-    for agents in [[Some("a"), Some("b")], [None, None]] {
-        let daemon = Daemon::start(&TOOLS);
-        let session = Session::open(&daemon, PLANNER);
-        let claims = [claim(&session, "t0", agents[0]), claim(&session, "t1", agents[1])];
-        let read = |agent| session.tool("memory_read", &json!({ "key": "list", "agent": agent }));
-        let _ = agents.map(read);
-        assert_eq!(complete(&session, &claims[0], "a", &json!({ "agent": agents[0] })), "completed");
-        assert_eq!(complete(&session, &claims[1], "b", &json!({ "agent": agents[1] })), "conflict");
-        assert_eq!(read(agents[1])["value"], "a");
-        assert_eq!(complete(&session, &claims[1], "ab", &json!({ "agent": agents[1] })), "completed");
-
-        // The agent knows its own result, and need not read it.
-        let next = claim(&session, "t2", agents[1]);
-        assert_eq!(complete(&session, &next, "abc", &json!({ "agent": agents[1] })), "completed");
-    }
+fn a_result_expects_the_version_that_its_claim_has_read() {
+    let daemon = Daemon::start(&TOOLS);
+    let session = Session::open(&daemon, PLANNER);
+    let claims = [claim(&session, "t0", None), claim(&session, "t1", None)];
+    let read = |claim_id| session.tool("memory_read", &json!({ "key": "list", "claim_id": claim_id }));
+    read(&claims[0]);
+    daemon.put("list", &[("if-match", "0")], b"other").expect(200);
+    read(&claims[1]);
+    assert_eq!(complete(&session, &claims[0], "a", &json!({})), "conflict");
+    assert_eq!(complete(&session, &claims[1], "other b", &json!({})), "completed");
+    assert_eq!(read(&claims[0])["value"], "other b");
+    assert_eq!(complete(&session, &claims[0], "other b a", &json!({})), "completed");
 }
 
 #[test]
@@ -65,14 +61,21 @@ fn a_read_under_a_claim_outlives_its_session_and_ignores_other_reads() {
 }
 
 #[test]
-fn a_search_counts_as_a_read_and_an_unread_key_is_overwritten() {
-    let daemon = Daemon::start(&TOOLS);
-    let session = Session::open(&daemon, PLANNER);
-    daemon.put("list", &[], b"old").expect(200);
-    assert_eq!(complete(&session, &claim(&session, "t0", None), "blind", &json!({})), "completed");
-    session.tool("memory_search", &json!({ "prefix": "list" }));
-    daemon.put("list", &[("if-match", "2")], b"other").expect(200);
-    assert_eq!(complete(&session, &claim(&session, "t1", None), "own", &json!({})), "conflict");
+fn only_a_read_under_its_claim_lets_a_result_replace_a_value() {
+    for agent in [None, Some("a")] {
+        let daemon = Daemon::start(&TOOLS);
+        let session = Session::open(&daemon, PLANNER);
+        daemon.put("list", &[], b"old").expect(200);
+        let claim_id = claim(&session, "t", agent);
+        let named = json!({ "agent": agent });
+        assert_eq!(complete(&session, &claim_id, "blind", &named), "conflict");
+        session.tool("memory_search", &json!({ "prefix": "list", "agent": agent }));
+        session.tool("memory_read", &json!({ "key": "list", "agent": agent }));
+        assert_eq!(complete(&session, &claim_id, "own", &named), "conflict");
+        session.tool("memory_read", &json!({ "key": "list", "claim_id": claim_id }));
+        assert_eq!(complete(&session, &claim_id, "own", &named), "completed");
+        assert_eq!(complete(&session, &claim(&session, "next", agent), "blind", &named), "conflict");
+    }
 }
 
 #[test]
@@ -108,18 +111,19 @@ fn a_refused_result_stays_refused_after_another_read() {
 }
 
 #[test]
-fn an_agents_own_update_counts_as_a_read() {
-    for names_claim in [false, true] {
+fn an_update_under_the_claim_counts_as_a_read() {
+    for (is_overtaken, outcome) in [(false, "completed"), (true, "conflict")] {
         let daemon = Daemon::start(&TOOLS);
         let session = Session::open(&daemon, PLANNER);
         let claim_id = claim(&session, "t", None);
-        let named = names_claim.then_some(&claim_id);
         session.tool(
             "memory_update",
-            &json!({ "key": "list", "value": "a", "expected_version": 0, "claim_id": named }),
+            &json!({ "key": "list", "value": "a", "expected_version": 0, "claim_id": claim_id }),
         );
-        daemon.put("list", &[("if-match", "1")], b"a other").expect(200);
-        assert_eq!(complete(&session, &claim_id, "a own", &json!({})), "conflict");
+        if is_overtaken {
+            daemon.put("list", &[("if-match", "1")], b"a other").expect(200);
+        }
+        assert_eq!(complete(&session, &claim_id, "a own", &json!({})), outcome);
     }
 }
 
@@ -153,33 +157,6 @@ fn a_read_under_a_lock_ignores_the_reads_of_other_unnamed_agents() {
 }
 
 #[test]
-fn a_result_is_protected_if_one_call_omits_the_agent() {
-    for (reader, writer) in [(Some("a"), None), (None, Some("a"))] {
-        let daemon = Daemon::start(&TOOLS);
-        let session = Session::open(&daemon, PLANNER);
-        let claim_id = claim(&session, "t", Some("a"));
-        session.tool("memory_read", &json!({ "key": "list", "agent": reader }));
-        daemon.put("list", &[("if-match", "0")], b"other").expect(200);
-        assert_eq!(complete(&session, &claim_id, "own", &json!({ "agent": writer })), "conflict");
-    }
-}
-
-#[test]
-fn a_fresh_search_replaces_an_earlier_read_unless_it_is_truncated() {
-    for agent in [None, Some("a")] {
-        let daemon = Daemon::start(&TOOLS);
-        let session = Session::open(&daemon, PLANNER);
-        let claim_id = claim(&session, "t", agent);
-        session.tool("memory_read", &json!({ "key": "list", "agent": agent }));
-        daemon.put("list", &[], b"another's change").expect(200);
-        for (max_bytes, outcome) in [(4, "conflict"), (100, "completed")] {
-            session.tool("memory_search", &json!({ "agent": agent, "max_bytes": max_bytes }));
-            assert_eq!(complete(&session, &claim_id, "own", &json!({})), outcome, "{agent:?}");
-        }
-    }
-}
-
-#[test]
 fn a_search_does_not_replace_a_read_under_a_claim() {
     let daemon = Daemon::start(&TOOLS);
     let session = Session::open(&daemon, PLANNER);
@@ -196,36 +173,21 @@ fn a_search_does_not_replace_a_read_under_a_claim() {
 }
 
 #[test]
-fn a_search_does_not_replace_the_read_of_another_agent() {
-    for agents in [[Some("a"), Some("b")], [Some("a"), Some("a")], [None, None]] {
+fn a_result_may_follow_an_expiry_unless_another_has_written_since_its_read() {
+    for (reads, is_own_write, outcome) in
+        [(true, true, "completed"), (true, false, "conflict"), (false, false, "completed")]
+    {
         let daemon = Daemon::start(&TOOLS);
         let session = Session::open(&daemon, PLANNER);
-        let claims = [claim(&session, "t0", agents[0]), claim(&session, "t1", agents[1])];
-        session.tool("memory_read", &json!({ "key": "list", "agent": agents[0] }));
-        assert_eq!(complete(&session, &claims[1], "b", &json!({})), "completed");
-        daemon.put("list", &[], b"another's change").expect(200);
-        session.tool("memory_search", &json!({ "agent": agents[1] }));
-        assert_eq!(complete(&session, &claims[0], "a", &json!({})), "conflict");
-
-        session.tool("task_complete", &json!({ "claim_id": claims[0] }));
-        let alone = claim(&session, "t2", agents[0]);
-        session.tool("memory_search", &json!({ "agent": agents[0] }));
-        assert_eq!(complete(&session, &alone, "ba", &json!({})), "completed");
-    }
-}
-
-#[test]
-fn a_result_may_follow_an_expiry_unless_another_has_written() {
-    for (writer, outcome) in [("a", "completed"), ("b", "conflict")] {
-        let daemon = Daemon::start(&TOOLS);
-        let session = Session::open(&daemon, PLANNER);
-        let claim_id = claim(&session, "t", Some("a"));
-        let read = |agent| session.tool("memory_read", &json!({ "key": "list", "agent": agent }));
-        read("a");
+        let claim_id = claim(&session, "t", None);
+        if reads {
+            session.tool("memory_read", &json!({ "key": "list", "claim_id": claim_id }));
+        }
+        let writer = is_own_write.then_some(&claim_id);
         let brief =
-            json!({ "key": "list", "value": "x", "expected_version": 0, "ttl_s": 1, "agent": writer });
+            json!({ "key": "list", "value": "x", "expected_version": 0, "ttl_s": 1, "claim_id": writer });
         session.tool("memory_update", &brief);
-        wait_until(DEADLINE, || read("observer")["version"] == 2);
+        wait_until(DEADLINE, || session.tool("memory_read", &json!({ "key": "list" }))["version"] == 2);
         assert_eq!(complete(&session, &claim_id, "own", &json!({})), outcome);
     }
 }

@@ -1,0 +1,100 @@
+//! What a model may put in place of a stored value.
+
+use redfence::memory::{Read, StoreError};
+use serde_json::json;
+
+use super::partial_reads::Text;
+use super::result::{Refusal, refusal_without_effect};
+use super::session::Session;
+use super::text::{container, is_json, json_error};
+use crate::service::keys::checked_client_key;
+
+/// What a key has before a write.
+pub(super) struct Stored {
+    pub(super) value: Option<Vec<u8>>,
+    pub(super) version: u64,
+}
+
+impl Session {
+    pub(super) async fn stored(&self, key: &str) -> Result<Stored, Refusal> {
+        let key = checked_client_key(key).map_err(refusal_without_effect)?;
+        match self.service.memory.store().read(key, None).await {
+            Ok(Read::Value { value, version }) => Ok(Stored { value: Some(value), version }),
+            Ok(Read::Missing { version }) => Ok(Stored { value: None, version }),
+            Ok(Read::Fenced { .. }) => unreachable!("the read has no fence"),
+            // The write reports it.
+            Err(StoreError::KeyLost { .. }) => Ok(Stored { value: None, version: 0 }),
+            Err(error) => Err(refusal_without_effect(error)),
+        }
+    }
+
+    /// Checks a write of `text` that expects a version. Returns what to store, if that is not the text as given.
+    pub(super) fn check_replacement(
+        &self,
+        key: &str,
+        stored: &Stored,
+        expected: u64,
+        text: &str,
+    ) -> Result<Option<Vec<u8>>, Refusal> {
+        let Some(old) = &stored.value else { return Ok(None) };
+        let with_key = |refusal: Refusal| refusal.with(json!({ "key": key }));
+        self.partial_reads().check(Text::Value(key), stored.version).map_err(with_key)?;
+        // At another version, the write meets a conflict or has been applied.
+        if stored.version != expected {
+            return Ok(None);
+        }
+        fit(old, text).map_err(|problem| {
+            with_key(Refusal::new("rejected", format!("The value of {key:?} {problem} Nothing was written.")))
+        })
+    }
+}
+
+/// Keeps a value readable for the programs that use it.
+fn fit(old: &[u8], new: &str) -> Result<Option<Vec<u8>>, String> {
+    let Ok(old) = str::from_utf8(old) else {
+        return Err("is binary, and only a program can replace it. Use another key.".to_owned());
+    };
+    if !is_json(old) {
+        return Ok(None);
+    }
+    let error = json_error(new);
+    let Some(kind) = container(old) else {
+        return Ok(error.map(|_| json!(new).to_string().into_bytes()));
+    };
+    let problem = match error {
+        None if container(new) == Some(kind) => return Ok(None),
+        None => "is JSON of another kind".to_owned(),
+        Some(error) => format!("is not valid JSON ({error})"),
+    };
+    Err(format!(
+        "is a JSON {kind}, and the new one {problem}. Call again with the whole {kind} as JSON, and no text or code \
+         fence around it. For other content, use memory_edit or another key."
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_or_an_object_keeps_its_kind() {
+        for (old, same, other) in [("[1]", " []", "{}"), ("\n{}", r#"{"a": 1}"#, "[]")] {
+            assert_eq!(fit(old.as_bytes(), same), Ok(None));
+            for new in [other, "prose", "", "null", "1", r#""[]""#, "[1,", "{", "Here it is: [1]"] {
+                assert!(fit(old.as_bytes(), new).is_err(), "{old} by {new}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_json_stays_json_and_a_text_takes_anything() {
+        for old in ["1", "null", "true", r#""a""#] {
+            assert_eq!(fit(old.as_bytes(), "[x] done"), Ok(Some(br#""[x] done""#.to_vec())));
+            assert_eq!(fit(old.as_bytes(), "[2]"), Ok(None));
+        }
+        for new in ["prose", "[]"] {
+            assert_eq!(fit(b"[x] done", new), Ok(None));
+            assert!(fit(b"\xff", new).is_err());
+        }
+    }
+}
