@@ -231,6 +231,7 @@ async fn an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned(kind:
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "an expiry is a time of the wall clock")]
 #[live(multi_thread, on = [StoreKind::InProcess])]
 async fn an_export_fails_after_a_change_but_not_after_an_expiry(_: StoreKind) {
     let expiry = SystemTime::now() + Duration::from_millis(500);
