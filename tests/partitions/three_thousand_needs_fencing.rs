@@ -47,9 +47,8 @@ struct Run {
 }
 
 fn count_under_partitions(token_check: TokenCheck) -> Run {
-    let options = Options::new().append_only(false);
-    let nodes = Cluster::with(NODES, &options);
-    let store = RedisServer::with(options);
+    let nodes = Cluster::with(NODES, &Options::new().append_only(false));
+    let store = RedisServer::start();
     let settings =
         Settings { increments: INCREMENTS_PER_WORKER, ttl: TTL, node_timeout: NODE_TIMEOUT, token_check };
     let workers: [Worker; WORKERS] = std::array::from_fn(|_| Worker::start(&nodes, &store, settings));
