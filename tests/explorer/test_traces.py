@@ -82,7 +82,7 @@ def test_a_counterexample_is_shown_beside_its_repair(page, origin):
 
 
 def test_a_search_can_be_cancelled_and_the_tour_opened(page, origin):
-    page.goto(f"{origin}/run?scenario=v2-five-nodes")
+    page.goto(f"{origin}/run?scenario=j2-two-joiners")
     page.click("form.question button")
     wait_for(page, "document.querySelector('#progress[data-running=true]')")
     wait_for(page, "Number(document.querySelector('[data-field=states]')?.innerText) > 1000")
@@ -99,3 +99,33 @@ def test_a_search_can_be_cancelled_and_the_tour_opened(page, origin):
 
 def wait_for_state(page, step):
     wait_for(page, f"document.querySelector('#state h2')?.innerText.endsWith('step {step}')")
+
+
+def test_the_form_keeps_what_is_typed_during_a_search(page, origin):
+    page.goto(f"{origin}/run?scenario=j2-two-joiners")
+    page.click("form.question button")
+    wait_for(page, "document.querySelector('#progress[data-running=true]')")
+    page.fill("input[name=seconds]", "77")
+    page.click("#progress button")
+    wait_for(page, "document.querySelector('#progress')?.innerText.includes('ended early: cancelled')")
+    assert page.input_value("input[name=seconds]") == "77"
+    assert page.is_enabled("form.question button")
+
+
+def test_the_controls_stay_under_the_finger_on_a_phone(page, origin):
+    page.set_viewport_size({"width": 390, "height": 844})
+    page.goto(f"{origin}/tour/pause")
+    box = page.locator("button[name=next]").bounding_box()
+    for step in (1, 2, 3):
+        page.mouse.click(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
+        assert_step_visible(page, step)
+    screenshot(page, "phone")
+
+
+def test_the_arrow_keys_step_after_a_click_in_a_wide_diagram(page, origin):
+    page.set_viewport_size({"width": 1280, "height": 800})
+    page.goto(f"{origin}/tour/late-deletion")
+    page.locator(".scroller").first.click(position={"x": 5, "y": 5})
+    before = int(page.input_value(".slider"))
+    page.keyboard.press("ArrowRight")
+    assert_step_visible(page, before + 1)

@@ -12,7 +12,8 @@ turmoil: 2980 of 3000 without the token check
      Running tests/claims/main.rs (target/debug/deps/claims-1)
 model: token-order holds in tokens (100 states)
 model: no-lost-update holds in fence (20 states)
-deployment: safe with 5 nodes and a pause (20 reduced states)
+deployment: 3 nodes and a restart (30 reduced states)
+deployment: 5 nodes and a pause (20 reduced states)
 model: no-lost-update is violated, as expected, in no-token (3 states)
 """
 
@@ -22,7 +23,7 @@ proof: z3 proved 9 obligations, and refuted 2 wrong rules
 """
 
 RESULTS = {
-    "model": "safe with 5 nodes and a pause (20 reduced states); "
+    "model": "safe with 5 nodes and a pause (20 reduced states); with 3 nodes and a restart (30 reduced states); "
     "2 claims hold, and 1 controls fail without their safeguard (123 states)",
     "turmoil": "3000 of 3000 with the token check, which rejected 4 late writes; 2980 without it",
     "Redis": "3000 of 3000 with the token check, which rejected 5 late writes; 2990 without it",

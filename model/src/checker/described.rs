@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::finding::Finding;
-use crate::checker::{AnyModel, AnyState, NamedProperty, Search, Specification, StaterightAdapter, System};
+use crate::checker::{AnyModel, AnyState, NamedProperty, Specification, System, named_properties};
 use crate::explorer::trace::Error;
 
 /// Describes a step, given the states before and after it.
@@ -15,8 +15,8 @@ type DescribeAnyStep = dyn Fn(&AnyState, usize, &AnyState) -> String + Send + Sy
 /// A system with its properties, and a function that describes its steps.
 pub(crate) struct DescribedSystem {
     pub(crate) model: Arc<AnyModel>,
-    /// The strategy for an exhaustive search on this many threads.
-    pub(crate) exhaustive: fn(usize) -> Search,
+    /// Cycles make depth-first paths very long, so such a model is searched breadth first.
+    pub(crate) has_cycles: bool,
     describe: Box<DescribeAnyStep>,
 }
 
@@ -35,7 +35,7 @@ impl DescribedSystem {
             system.enabled(before, &mut enabled);
             describe(before, &enabled[index], after)
         };
-        Self { model, exhaustive: Search::Verdict, describe: Box::new(describe) }
+        Self { model, has_cycles: false, describe: Box::new(describe) }
     }
 
     /// Expects every invariant to hold, and every goal to be reached.
@@ -64,15 +64,10 @@ impl DescribedSystem {
 }
 
 /// Prepares a stateright model for the registry.
-pub(crate) fn adapt<M: stateright::Model>(
-    model: M,
-    describe: DescribeStep<StaterightAdapter<M>>,
-) -> DescribedSystem
+pub(crate) fn adapt<M>(model: M, describe: DescribeStep<M>) -> DescribedSystem
 where
-    StaterightAdapter<M>: Specification<Property = NamedProperty<M, M::State>>,
+    M: stateright::Model + Specification<Property = NamedProperty<M>>,
 {
-    let system = StaterightAdapter(model);
-    let properties = system.properties();
-    // Search breadth first, because these models have cycles, which make depth-first paths very long.
-    DescribedSystem { exhaustive: Search::Length, ..DescribedSystem::new(system, properties, describe) }
+    let properties = named_properties(&model);
+    DescribedSystem { has_cycles: true, ..DescribedSystem::new(model, properties, describe) }
 }

@@ -1,4 +1,4 @@
-//! Searches the models, with stateright or with a faster search that is tested against it.
+//! Searches the models, with stateright.
 //!
 //! [`registry`] has the scenarios of every model behind one interface. The searches themselves are in
 //! `redfence-model-core`, which every build optimizes.
@@ -7,8 +7,8 @@ pub(crate) mod decide;
 pub(crate) mod described;
 pub(crate) mod entry;
 pub(crate) mod finding;
+pub(crate) mod invariants;
 mod meaning;
-pub(crate) mod reduced;
 pub mod registry;
 pub(crate) mod replay;
 

@@ -14,10 +14,9 @@ use crate::world::scenario::{self, similar};
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 24] = [
+    let models: [Vec<Entry>; 22] = [
         main,
         smaller::queue::scenarios::entries(),
-        smaller::general::scenarios::entries(),
         smaller::recovery::scenarios::entries(),
         smaller::waitlist::scenarios::entries(),
         smaller::semaphore::scenarios::entries(),
@@ -26,7 +25,6 @@ pub fn everything() -> Vec<Entry> {
         smaller::leadership::scenarios::entries(),
         smaller::failover::scenarios::entries(),
         smaller::servers::scenarios::entries(),
-        smaller::writers::scenarios::entries(),
         smaller::two_locks::scenarios::entries(),
         smaller::store_tokens::scenarios::entries(),
         smaller::store::scenarios::entries(),

@@ -6,7 +6,6 @@
 //! | `failover` | One replicated Redis whose replica is promoted |
 //! | `fallback` | Starved updates that queue for the locks of their keys |
 //! | `files` | Writers that update one plain file |
-//! | `general` | Token order with arbitrary clients |
 //! | `leadership` | The candidates and an observer of a leader election |
 //! | `priorities` | A slow update beside writers that never stop |
 //! | `queue` | The lock queue of etcd and ZooKeeper |
@@ -24,13 +23,11 @@
 //! | `update_queue` | Queued updates of one key |
 //! | `updates` | An update of shared memory under lost replies |
 //! | `waitlist` | The nodes' wait lists under faults |
-//! | `writers` | Stale holders that write to a fenced store |
 
 pub mod embeddings;
 pub mod failover;
 pub(crate) mod fallback;
 pub mod files;
-pub mod general;
 pub mod leadership;
 mod primitives;
 pub mod priorities;
@@ -49,4 +46,3 @@ pub mod two_locks;
 pub mod update_queue;
 pub mod updates;
 pub mod waitlist;
-pub mod writers;

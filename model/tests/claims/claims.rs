@@ -5,6 +5,11 @@ claims! {
     five_nodes_lose_an_update_without_fencing: "fact9-no-fence", NoLostUpdate Violated;
     five_nodes_have_two_holders_with_too_small_a_drift_margin: "fact9-small-margin", MutualExclusion Violated;
 
+    all_three_properties_hold_across_an_empty_restart: "fact10-empty-restart", MutualExclusion Holds;
+    a_restart_gives_two_holders_without_the_copy: "fact10-no-copy", MutualExclusion Violated;
+    all_three_properties_hold_with_two_attempts: "fact11-two-attempts", TokenOrder Holds;
+    two_attempts_repeat_tokens_without_write_back: "fact11-no-write-back", TokenOrder Violated;
+
     exclusion_holds_under_clock_drift_and_a_gc_pause: "fact8-drift-and-pause", MutualExclusion Holds;
     exclusion_fails_with_too_small_a_drift_margin: "fact8-small-margin", MutualExclusion Violated;
     exclusion_fails_if_the_clock_stops_during_the_pause: "fact8-stopped-clock", MutualExclusion Violated;

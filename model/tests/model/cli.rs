@@ -85,7 +85,6 @@ fn every_model_is_listed_checked_and_traced() {
     let failures = [
         "s6-failover",
         "qm-leave-once",
-        "any-client-reset-above-tokens",
         "m-resend-ignored",
         "wait-no-gate",
         "semaphore-counting",
@@ -94,7 +93,6 @@ fn every_model_is_listed_checked_and_traced() {
         "leadership-trusts-grant",
         "failover-unseen",
         "servers-unidentified",
-        "writers-eviction",
         "two-locks-one-mark",
         "store-tokens-pause",
         "store-numbers-restart",
@@ -179,24 +177,22 @@ fn a_trace_file_is_printed_and_drawn_and_an_invalid_one_exits_with_2() {
 }
 
 #[test]
-fn stateright_checks_lock_and_queue_scenarios_by_name() {
-    let output = explore(&["check", "--checker", "stateright", "--json", "v2-two-nodes", "qm-leave-once"]);
+fn lock_and_queue_scenarios_are_checked_by_name() {
+    let output = explore(&["check", "--json", "v2-two-nodes", "qm-leave-once"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     let document: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON document");
     assert_eq!(document["checker"], "stateright");
     assert_eq!(document["scenarios"][0]["states"], 558);
     assert_eq!(document["scenarios"][1]["properties"][0]["found"], "violated");
     assert_eq!(document["scenarios"][1]["properties"][0]["steps"], 4);
-    assert_eq!(explore(&["check", "--checker", "tlc"]).status.code(), Some(2));
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn the_memory_limit_abandons_one_scenario_without_a_verdict() {
-    let output =
-        explore(&["check", "--checker=stateright", "--max-memory=1", "v2-five-nodes", "v2-two-nodes"]);
+    let output = explore(&["check", "--max-memory=1", "j2-two-joiners", "v2-two-nodes"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("v2-five-nodes: abandoned at the memory limit of 1 MiB"));
+    assert!(text(&output.stderr).contains("j2-two-joiners: abandoned at the memory limit of 1 MiB"));
     let lines = text(&output.stdout);
     assert!(lines.contains("token-order unknown") && lines.contains("2 scenarios"), "{lines}");
     assert_eq!(explore(&["check", "--max-memory=0"]).status.code(), Some(2));

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use redfence_model::checker::{
-    AnyModel, AnyProperty, AnyState, Checker, Control, Reachability, Search, Specification, StateGraph,
-    System, Trace,
+    AnyModel, AnyProperty, AnyState, Control, Reachability, Search, Specification, StateGraph, System, Trace,
 };
 use redfence_model::world::{Kind, scenario};
 
@@ -49,8 +48,7 @@ impl Specification for StartingAt {
 fn by_stateright(model: &Arc<AnyModel>, state: &AnyState, invariant: &str) -> Reachability {
     let system = Arc::new(StartingAt(Arc::clone(model), state.clone()));
     let moved = Arc::new(AnyModel::new(system, model.properties().to_vec()));
-    let (found, _) =
-        Checker::Stateright.find(&moved, Search::Shortest, &Control::default(), &[invariant], &[]);
+    let found = moved.find(Search::Shortest, &Control::default(), &[invariant], &[]);
     found.path.map_or(Reachability::NoViolation, |path| Reachability::Violation(path.len()))
 }
 

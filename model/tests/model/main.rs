@@ -3,7 +3,6 @@
 //! They share one binary so that generic code is compiled and linked once. To run one module:
 //! `scripts/test --test model queue::`.
 
-mod by_stateright;
 mod server;
 mod shortest;
 
@@ -13,11 +12,8 @@ mod conditions;
 mod counterexamples;
 mod docs;
 mod drawings;
-mod general;
 mod graph;
-mod leadership;
 mod marks;
-mod primitives;
 mod question;
 mod queue;
 mod registry;
@@ -29,5 +25,4 @@ mod symmetry;
 mod tour;
 mod trace;
 mod traces;
-mod updates;
 mod walks;

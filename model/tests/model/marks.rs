@@ -19,7 +19,7 @@ fn is_covered(all: &[Scenario], property: Property) -> bool {
 
 #[test]
 fn every_coverage_mark_is_reached_or_has_a_reason() {
-    let all: Vec<Scenario> = scenario::all().into_iter().filter(|s| s.mutant().is_none()).collect();
+    let all: Vec<Scenario> = scenario::everything().into_iter().filter(|s| s.mutant().is_none()).collect();
     let mut uncovered = Vec::new();
     for mark in Mark::ALL {
         match coverage(*mark) {

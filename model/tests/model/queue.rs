@@ -1,9 +1,10 @@
 //! Contenders in a queue: verdicts, exact numbers of states, exact lengths of shortest traces.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 
 use redfence_model::checker::registry::{self, Entry, QUEUE};
-use redfence_model::checker::{AnyState, Checker, Control, Search, System, search};
+use redfence_model::checker::{AnyState, System};
 use redfence_model::smaller::queue::{Faults, Property, State};
 use redfence_model::world::Kind;
 use redfence_model::world::scenario::Verdict;
@@ -14,9 +15,7 @@ fn everything() -> Vec<Entry> {
 }
 
 fn assert_expected_results(is_selected: impl Fn(&Entry) -> bool) {
-    crate::registry::assert_expected_results(Checker::Native, |entry| {
-        entry.model == QUEUE && is_selected(entry)
-    });
+    crate::registry::assert_expected_results(|entry| entry.model == QUEUE && is_selected(entry));
 }
 
 #[test]
@@ -53,12 +52,19 @@ fn every_property_is_checked_by_a_scenario() {
 fn every_fault_that_a_scenario_allows_happens() {
     for scenario in everything() {
         let system = scenario.system();
-        let allowed = faults_left(&system.start());
-        for (index, _) in allowed.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let spent = search(&system, Search::Shortest, &Control::default(), move |_, state| {
-                faults_left(state)[index] == 0
-            });
-            assert!(spent.path.is_some(), "{}: fault {index} of {allowed:?}", scenario.name);
+        let mut unspent = faults_left(&system.start());
+        let hasher = RandomState::new();
+        let mut seen = HashSet::new();
+        let mut waiting = VecDeque::from([system.start()]);
+        while unspent != [0; 6] {
+            let state = waiting.pop_front().unwrap_or_else(|| panic!("{}: {unspent:?}", scenario.name));
+            for (fewest, left) in unspent.iter_mut().zip(faults_left(&state)) {
+                *fewest = left.min(*fewest);
+            }
+            let mut actions = Vec::new();
+            system.enabled(&state, &mut actions);
+            let successors = actions.into_iter().map(|action| system.step(&state, action));
+            waiting.extend(successors.filter(|next| seen.insert(hasher.hash_one(next))));
         }
     }
 }

@@ -2,107 +2,49 @@
 
 use std::collections::BTreeSet;
 
+use redfence_model::checker::Control;
 use redfence_model::checker::registry::{self, Entry};
-use redfence_model::checker::{Checker, Control};
 use redfence_model::explorer::report;
 use redfence_model::world::scenario::{Size, Verdict};
 
-pub(crate) fn assert_expected_results(checker: Checker, is_selected: impl Fn(&Entry) -> bool) {
+pub(crate) fn assert_expected_results(is_selected: impl Fn(&Entry) -> bool) {
     let entries: Vec<Entry> = registry::everything().into_iter().filter(is_selected).collect();
     assert!(!entries.is_empty(), "there are such scenarios");
     let mut failures = Vec::new();
     for entry in entries {
-        let outcome = entry.check(checker, 2, &Control::default());
+        let outcome = entry.check(2, &Control::default());
         println!("{}", report::line(&outcome));
         failures.extend((!outcome.is_ok()).then(|| report::line(&outcome)));
     }
     assert!(failures.is_empty(), "not as expected:\n{}", failures.join("\n"));
 }
 
-fn stateright_decides(model: &str, size: Size) {
-    assert_expected_results(Checker::Stateright, |entry| entry.model.name == model && entry.size == size);
-}
-
-#[test]
-fn wait_list() {
-    stateright_decides("wait-list", Size::Quick);
-}
-
-#[test]
-#[ignore = "long"]
-fn wait_list_with_larger_bounds() {
-    stateright_decides("wait-list", Size::Full);
-}
-
-/// Copied servers, catching up and progress (R12, R22, R26).
-#[test]
-fn recovery() {
-    stateright_decides("recovery", Size::Quick);
-}
-
-/// Waiting for replicas (R19).
-#[test]
-fn failover() {
-    stateright_decides("failover", Size::Quick);
-}
-
-/// One vote per server (R29).
-#[test]
-fn servers() {
-    stateright_decides("servers", Size::Quick);
-}
-
-/// One recorded token per lock (R9).
-#[test]
-fn two_locks() {
-    stateright_decides("two-locks", Size::Quick);
-}
-
-/// The alternative design, in which the store issues the tokens (C10).
-#[test]
-fn store_tokens() {
-    stateright_decides("store-tokens", Size::Quick);
-}
-
-/// Fenced updates of a file (R30).
-#[test]
-fn files() {
-    stateright_decides("files", Size::Quick);
-}
-
 /// The main model and the queue have tests of their own.
 #[test]
-fn every_other_model() {
-    let tested_separately = [
-        "lock",
-        "queue",
-        "recovery",
-        "wait-list",
-        "failover",
-        "servers",
-        "two-locks",
-        "store-tokens",
-        "files",
-    ];
-    assert_expected_results(Checker::Native, |entry| {
-        entry.size == Size::Quick && !tested_separately.contains(&entry.model.name)
+fn the_quick_scenarios_have_the_expected_results() {
+    assert_expected_results(|entry| {
+        entry.size == Size::Quick && ![registry::LOCK, registry::QUEUE].contains(&entry.model)
     });
 }
 
 #[test]
-fn both_checkers_contradict_a_wrong_expectation() {
-    for checker in [Checker::Native, Checker::Stateright] {
-        let is_ok = |name: &str, change: fn(&mut Entry)| {
-            let mut entry = registry::find(name).expect("a scenario");
-            change(&mut entry);
-            entry.check(checker, 2, &Control::default()).is_ok()
-        };
-        assert!(is_ok("semaphore-counting", |_| ()) && is_ok("writers-tokens", |_| ()));
-        assert!(!is_ok("semaphore-counting", |entry| entry.expect[0].verdict = Verdict::Holds));
-        assert!(!is_ok("semaphore-counting", |entry| entry.expect[0].steps = Some(5)));
-        assert!(!is_ok("writers-tokens", |entry| entry.expect[0].verdict = Verdict::Violated));
-        assert!(!is_ok("writers-tokens", |entry| entry.states = Some(1)));
-    }
+#[ignore = "long"]
+fn the_wait_list_holds_with_larger_bounds() {
+    assert_expected_results(|entry| entry.model.name == "wait-list" && entry.size == Size::Full);
+}
+
+#[test]
+fn a_wrong_expectation_is_contradicted() {
+    let is_ok = |name: &str, change: fn(&mut Entry)| {
+        let mut entry = registry::find(name).expect("a scenario");
+        change(&mut entry);
+        entry.check(2, &Control::default()).is_ok()
+    };
+    assert!(is_ok("semaphore-counting", |_| ()) && is_ok("store-abandoned-versioned", |_| ()));
+    assert!(!is_ok("semaphore-counting", |entry| entry.expect[0].verdict = Verdict::Holds));
+    assert!(!is_ok("semaphore-counting", |entry| entry.expect[0].steps = Some(5)));
+    assert!(!is_ok("store-abandoned-versioned", |entry| entry.expect[0].verdict = Verdict::Violated));
+    assert!(!is_ok("store-abandoned-versioned", |entry| entry.states = Some(1)));
 }
 
 #[test]

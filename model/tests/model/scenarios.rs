@@ -1,9 +1,8 @@
-//! Every quick scenario has its expected verdicts, state count and shortest trace lengths. Those that
-//! stateright decides in `claims` are not searched again.
+//! Every quick scenario has its expected verdicts, state count and shortest trace lengths. Those of
+//! `claims` are not searched again.
 
 use std::collections::BTreeSet;
 
-use redfence_model::checker::Checker;
 use redfence_model::checker::registry::{self, Entry, LOCK};
 use redfence_model::world::scenario::{self, Scenario, Size, Verdict};
 use redfence_proto::mutant::Mutant;
@@ -18,7 +17,7 @@ macro_rules! claims {
 mod claims;
 
 fn check_quick_scenarios(is_selected: impl Fn(&Entry) -> bool) {
-    crate::registry::assert_expected_results(Checker::Native, |entry| {
+    crate::registry::assert_expected_results(|entry| {
         entry.model == LOCK
             && entry.size == Size::Quick
             && !claims::SCENARIOS.contains(&entry.name)

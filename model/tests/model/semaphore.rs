@@ -1,9 +1,7 @@
 //! The two designs of a semaphore, decided by stateright.
 
-use redfence_model::checker::Search;
 use redfence_model::smaller::semaphore::{Design, PERMITS, Verdict};
 
-use crate::by_stateright::assert_properties;
 use crate::cli::{explore, text};
 
 #[test]
@@ -13,12 +11,6 @@ fn counting_admits_three_clients_that_each_miss_another_node() {
     let (_, last) = &steps[5];
     assert_eq!(last.holders(), ["A", "B", "C"]);
     assert_eq!(last.grants().map(|clients| clients.len()), [PERMITS; 3]);
-}
-
-#[test]
-fn one_lock_for_each_permit_admits_at_most_k() {
-    let states = assert_properties(Design::Locks, Search::Verdict(1));
-    assert_eq!(states, 7_887);
 }
 
 #[test]

@@ -149,18 +149,24 @@ fn a_comparison_marks_no_step_where_only_a_counter_differs() {
 }
 
 #[test]
+fn a_comparison_marks_the_step_in_which_a_node_refuses() {
+    let pair = Server::start().get("/compare?a=s3-empty-restart/mutual-exclusion&b=s3-empty-restart-fenced");
+    pair.assert_contains(200, &["step 10"]);
+}
+
+#[test]
 fn every_scenario_of_the_registry_is_on_a_page() {
     let server = Server::start();
     let pages = server.get("/scenarios").body + &server.get("/models").body;
     for entry in redfence_model::checker::registry::everything() {
         assert!(pages.contains(&format!("id=\"{}\"", entry.name)), "{}", entry.name);
     }
-    let address = "/models/writers-tokens-on-writes/no-lost-update";
+    let address = "/models/store-repeated-token/no-lost-update";
     server.get("/models").assert_contains(200, &[address]);
     server
         .get_after_search(address)
-        .assert_contains(200, &["A reads version 0", "violates no-lost-update", "requires that"]);
-    server.get("/models/writers-tokens/nothing").assert_contains(404, &["has no property named"]);
+        .assert_contains(200, &["reads", "violates no-lost-update", "requires that"]);
+    server.get("/models/store-pairs/nothing").assert_contains(404, &["has no property named"]);
     server.get("/models/nothing/no-lost-update").assert_contains(404, &["no scenario is named"]);
 }
 
@@ -222,7 +228,7 @@ fn bad_addresses_get_a_page_that_says_what_is_wrong() {
     server.get("/path/%ff").assert_contains(400, &["UTF-8"]);
     server.get("/path/%3Cscript%3Ealert(1)%3C%2Fscript%3E").assert_contains(404, &["&lt;script&gt;"]);
     server.post("/tour", "").assert_contains(405, &["POST is not allowed"]);
-    server.post("/run", "nonsense").assert_contains(400, &["`scenario` is missing"]);
+    server.post("/run", "nonsense").assert_contains(400, &["<code>scenario</code> is missing"]);
     server.post("/run", "scenario=nope").assert_contains(404, &["no scenario is named"]);
     server.post("/run", "scenario=fact7-classic&states=0").assert_contains(400, &["at least 1"]);
     server
@@ -257,24 +263,28 @@ fn a_search_reports_its_progress_and_outcome() {
 #[test]
 fn a_search_ends_at_its_bounds_or_when_it_is_cancelled_and_is_the_only_one() {
     let server = Server::start();
-    server.post("/run", "scenario=v2-five-nodes&states=20000&seconds=60").assert_contains(303, &[]);
+    server.post("/run", "scenario=j2-two-joiners&states=20000&seconds=60").assert_contains(303, &[]);
     let end = server.wait_for_the_run();
     assert_eq!(end["ended"], "state limit reached");
     server.get("/run").assert_contains(200, &["not searched exhaustively"]);
-    server.post("/run", "scenario=v2-five-nodes").assert_contains(303, &[]);
+    server.post("/run", "scenario=j2-two-joiners").assert_contains(303, &[]);
     server.post("/run", "scenario=fact7-classic").assert_contains(409, &["one search at a time"]);
     server.get("/run").assert_contains(200, &["Cancel"]);
     server.get("/path/fact7-classic?steps=0").assert_contains(200, &["step 1 of 1"]);
     server.get("/path/fact7-classic?steps=0.").assert_contains(200, &["step 1 of 1"]);
     server.post("/run/cancel", "").assert_contains(303, &[]);
     assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
+    assert!(
+        !server.get("/scenarios").body.contains("not found as expected"),
+        "no verdict contradicts the record"
+    );
 }
 
 /// The active mutant is a setting of each scenario, so searches with different mutants can run concurrently.
 #[test]
 fn a_picture_of_a_mutant_does_not_wait_for_a_search_of_the_shipped_protocol() {
     let server = Server::start();
-    server.post("/run", "scenario=v2-five-nodes").assert_contains(303, &[]);
+    server.post("/run", "scenario=j2-two-joiners").assert_contains(303, &[]);
     server.get("/trace/f3-no-write-back/token-order/svg").assert_contains(200, &["</svg>"]);
     server.get("/path/f3-no-write-back?steps=0").assert_contains(200, &["step 1 of 1"]);
     assert_eq!(server.progress()["running"], true, "the search goes on");
@@ -313,8 +323,12 @@ fn a_scenario_can_be_changed_and_what_is_found_can_be_stepped_through() {
 #[test]
 fn the_prefilled_form_asks_a_question_and_links_to_its_answer() {
     let server = Server::start();
-    let fields =
-        ["name=\"nodes\" min=\"1\" max=\"5\" value=\"3\"", "<option selected>classic", "A client pauses"];
+    let fields = [
+        "name=\"nodes\" min=\"1\" max=\"5\" value=\"3\"",
+        "<option selected>fenced",
+        "<option selected>reads-and-writes",
+        "A client pauses",
+    ];
     server.get("/run").assert_contains(200, &fields);
     server
         .post("/run", "scenario=custom&nodes=1&clients=2&fence=none&ttl=3&pause=1")
@@ -329,24 +343,33 @@ fn the_prefilled_form_asks_a_question_and_links_to_its_answer() {
     server.get(link).assert_contains(200, &["AN UPDATE IS LOST", "step 17 of 17"]);
     Server::start().get(&shared).assert_contains(200, &["<option selected>none", "max=\"5\" value=\"1\""]);
     server
-        .post("/run", "scenario=custom&nodes=4&clients=3")
-        .assert_contains(400, &["3/2, 3/3, 4/2", "max=\"5\" value=\"4\""]);
+        .post("/run", "scenario=custom&nodes=4&clients=3&seconds=77&states=7777")
+        .assert_contains(400, &["3/2, 3/3, 4/2", "max=\"5\" value=\"4\"", "value=\"77\"", "value=\"7777\""]);
+
+    server.post("/run", "scenario=custom&nodes=1").assert_contains(303, &[]);
+    server.wait_for_the_run();
+    server.get(&shared).assert_contains(200, &["violated in 17 steps"]);
 }
 
+/// A browser sends every field, also those that equal the scenario's.
 #[test]
-fn a_question_that_is_stopped_keeps_its_violations_and_states_its_depth() {
+fn the_form_and_the_command_give_one_answer_for_the_same_visible_settings() {
     let server = Server::start();
-    // The limit exceeds all states within 21 steps. Inside that level, the threads decide what is found first.
-    server
-        .post("/run", "scenario=s3-empty-restart-repaired&pause=1&states=3500000")
-        .assert_contains(303, &[]);
-    let end = server.wait_for_the_run();
-    assert_eq!(end["ended"], "state limit reached");
-    let depth = end["outcome"]["checked_depth"].as_u64().expect("a depth");
-    assert!(depth >= 21, "{end}");
-    server
-        .get("/run")
-        .assert_contains(200, &["violated in 21 steps", &format!("unknown beyond {depth} steps")]);
+    for base in ["custom", "s10-pause-after-check"] {
+        for (protocol, fence) in [("fenced", "none"), ("fenced", "reads-and-writes"), ("classic", "none")] {
+            let form = format!("scenario={base}&nodes=1&protocol={protocol}&fence={fence}&pause=1");
+            server.post("/run", &form).assert_contains(303, &[]);
+            let command =
+                format!("check {base} --nodes 1 --protocol {protocol} --fence {fence} --fault pause --json");
+            let printed = crate::cli::explore(&command.split(' ').collect::<Vec<_>>()).stdout;
+            let printed: serde_json::Value = serde_json::from_slice(&printed).expect("JSON");
+            let shown = server.wait_for_the_run();
+            for field in ["assumptions", "properties", "holds"] {
+                assert_eq!(shown["outcome"][field], printed["scenarios"][0][field], "{form}");
+            }
+            assert_eq!(shown["outcome"]["holds"], fence != "none", "{form}");
+        }
+    }
 }
 
 #[test]
@@ -387,13 +410,14 @@ fn a_browser_that_is_cut_short_offers_the_counterexample_of_the_answer() {
 }
 
 #[test]
-fn a_limit_stops_the_search_of_the_reduced_model() {
+fn a_question_goes_on_with_random_runs_after_its_limit_on_states() {
     let server = Server::start();
-    server.post("/run", "scenario=custom&nodes=5&clients=3&pause=1&states=2000").assert_contains(303, &[]);
+    server
+        .post("/run", "scenario=custom&nodes=5&clients=3&pause=1&states=2000&seconds=2")
+        .assert_contains(303, &[]);
     let end = server.wait_for_the_run();
-    assert_eq!(end["ended"], "state limit reached");
     assert_eq!(end["outcome"]["holds"], false, "{end}");
-    server.get("/run").assert_contains(200, &["unknown beyond"]);
+    server.get("/run").assert_contains(200, &["unknown; no violation in "]);
 }
 
 #[test]

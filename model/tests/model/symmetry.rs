@@ -4,13 +4,13 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use redfence_model::checker::Control;
 use redfence_model::checker::registry::{self, Outcome};
-use redfence_model::checker::{Checker, Control};
 use redfence_model::world::scenario::{self, Scenario};
 use redfence_model::world::{Action, Property, Reduction, Settings, State, World};
 
 fn check(scenario: &Scenario) -> Outcome {
-    registry::Entry::from(scenario.clone()).check(Checker::Native, 2, &Control::default())
+    registry::Entry::from(scenario.clone()).check(2, &Control::default())
 }
 
 /// Scenarios small enough to be searched without symmetry, and of every kind: time, faults, tokens,
@@ -62,7 +62,7 @@ fn partial_order_reduction_changes_no_verdict() {
         assert!(one.states < other.states, "{name}");
         assert_eq!(verdicts(one), verdicts(other), "{name}");
     }
-    let mutants = scenario::all().into_iter().filter(|scenario| {
+    let mutants = scenario::everything().into_iter().filter(|scenario| {
         let violates_order = |expect: &scenario::Expect| {
             (expect.property, expect.verdict) == (Property::TokenOrder, scenario::Verdict::Violated)
         };
@@ -90,7 +90,9 @@ fn states_with_one_fingerprint_have_equivalent_successors() {
     let max = std::env::var("REDFENCE_SYMMETRY_STATES").map_or(6_000, |max| max.parse().expect("a number"));
     let mut compared = 0;
     // Skip mutants, which may treat nodes asymmetrically.
-    for scenario in scenario::all().into_iter().filter(|s| s.mutant().is_none() && s.settings.symmetric) {
+    for scenario in
+        scenario::everything().into_iter().filter(|s| s.mutant().is_none() && s.settings.symmetric)
+    {
         let settings = scenario.settings;
         compared += match (settings.nodes, settings.clients) {
             (2, 2) => compare_successors(scenario.name, &World::<2, 2>::new(settings), max),

@@ -60,7 +60,7 @@ fn each_failure_ends_in_the_violation_that_its_repair_excludes() {
         let searched = scenario::find(lesson.sides[1].scenario).expect("a scenario");
         let holds =
             searched.expect.iter().any(|e| (e.property, e.verdict) == (lesson.property, Verdict::Holds));
-        assert!(holds && searched.size != scenario::Size::Open, "{}", lesson.name);
+        assert!(holds, "{}", lesson.name);
     }
 }
 

@@ -1,23 +1,19 @@
-//! One type for every [`Specification`], which both checkers take.
+//! One type for every [`Specification`].
 
 use std::any::Any;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use ahash::RandomState;
-
 use super::erased::{DynState, DynSystem, typed};
 use super::system::{Specification, System};
 use crate::world::Kind;
 
-/// The native search uses other keys, so that the two checkers do not share their collisions.
-pub(super) const DIGEST_KEYS: RandomState =
-    RandomState::with_seeds(0xA409_3822, 0x299F_31D0, 0x082E_FA98, 0xEC4E_6C89);
-
 /// Any system, with its properties.
 pub struct AnyModel {
-    pub(super) system: Arc<dyn DynSystem>,
+    system: Arc<dyn DynSystem>,
+    /// The size of a state, without its allocations.
+    pub(super) state_bytes: u64,
     properties: Vec<AnyProperty>,
     satisfies: Box<Evaluate>,
 }
@@ -42,6 +38,7 @@ impl AnyModel {
             |(index, &property)| AnyProperty { name: Y::name(property), kind: Y::kind(property), index };
         Self {
             system: system.clone(),
+            state_bytes: size_of::<Y::State>() as u64,
             properties: properties.iter().enumerate().map(erase).collect(),
             satisfies: Box::new(move |index, state| system.satisfies(properties[index], typed(state))),
         }
@@ -59,11 +56,6 @@ impl AnyModel {
             *found.unwrap_or_else(|| panic!("the model has no property `{name}`"))
         };
         names.iter().map(property).collect()
-    }
-
-    /// As [`Specification::is_discovery`], for a state of the underlying system.
-    pub(super) fn discovers(&self, property: AnyProperty, state: &dyn DynState) -> bool {
-        (self.satisfies)(property.index, state) == (property.kind == Kind::Sometimes)
     }
 }
 
@@ -112,12 +104,8 @@ impl AnyState {
         (&*self.0 as &dyn Any).downcast_ref()
     }
 
-    pub(super) fn erased(&self) -> &dyn DynState {
-        &*self.0
-    }
-
     pub(super) fn digest(&self) -> u64 {
-        self.0.fingerprint(&DIGEST_KEYS)
+        self.0.fingerprint()
     }
 }
 

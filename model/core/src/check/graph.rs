@@ -1,13 +1,12 @@
 //! The graph of the states that follow one state, with the distance from each to a violation.
 //!
-//! The checkers keep only the states that they have visited. This search also keeps the transitions, so that it
+//! stateright keeps only the states that it has visited. This search also keeps the transitions, so that it
 //! answers for every state at once.
 
 use std::collections::{HashMap, VecDeque};
 
-use super::any_model::{AnyModel, AnyProperty, AnyState, DIGEST_KEYS};
-use super::erased::DynState;
-use super::system::System;
+use super::any_model::{AnyModel, AnyProperty, AnyState};
+use super::system::{Specification, System};
 use crate::world::Kind;
 
 /// The distance of a state from which no target can be reached.
@@ -42,28 +41,26 @@ impl StateGraph {
         let invariants: Vec<AnyProperty> =
             model.properties().iter().copied().filter(|property| property.kind == Kind::Always).collect();
         let mut violations = vec![Vec::new(); invariants.len()];
-        let mut note_violations = |number: usize, state: &dyn DynState| {
+        let mut note_violations = |number: usize, state: &AnyState| {
             for (invariant, found) in invariants.iter().zip(&mut violations) {
-                found.extend(model.discovers(*invariant, state).then_some(number));
+                found.extend(model.is_discovery(*invariant, state).then_some(number));
             }
         };
         let mut numbers = HashMap::from([(root.digest(), 0)]);
         let mut predecessors = vec![Vec::new()];
-        let mut frontier = VecDeque::from([(0, root.erased().boxed())]);
-        note_violations(0, root.erased());
-        let mut successors = model.system.successors();
-        let mut digests = Vec::new();
+        let mut frontier = VecDeque::from([(0, root.clone())]);
+        note_violations(0, root);
+        let mut successors = Vec::new();
         while numbers.len() < max_states
             && let Some((number, state)) = frontier.pop_front()
         {
-            digests.clear();
-            successors.generate(&*state, &DIGEST_KEYS, &mut digests);
-            for (action, digest) in digests.iter().enumerate() {
-                let next = *numbers.entry(*digest).or_insert(predecessors.len());
+            model.enabled(&state, &mut successors);
+            for (_, successor) in successors.drain(..) {
+                let next = *numbers.entry(successor.digest()).or_insert(predecessors.len());
                 if next == predecessors.len() {
                     predecessors.push(Vec::new());
-                    note_violations(next, successors.after(action));
-                    frontier.push_back((next, successors.after(action).boxed()));
+                    note_violations(next, &successor);
+                    frontier.push_back((next, successor));
                 }
                 predecessors[next].push(number);
             }

@@ -1,40 +1,23 @@
-//! The model checkers, which visit each reachable state of a system once.
+//! Runs stateright's searches, which visit each reachable state of a system once.
 //!
 //! ```text
-//! system     the traits that a model implements
-//! adapter    implements them for a stateright model
+//! system     the traits that a model implements, unless it is a `stateright::Model`
 //! erased     a system behind trait objects
-//! any_model  one type for every system with its properties
-//! checker    checks named properties, with stateright or with the native search
-//! native     the entry point of the native search
-//! depth      depth-first search, for verdicts
-//! breadth    breadth-first search, for shortest paths
-//! expand     generates successors for both
+//! any_model  one type for every system with its properties, so that stateright is compiled once
+//! search     checks named properties
 //! graph      keeps the transitions too, for the distance from every state to a violation
-//! visited    the fingerprints of visited states
-//! control    cancellation and progress
+//! control    cancellation, limits and progress
 //! ```
-//!
-//! The native search exists for speed: stateright copies the whole path into every pending state.
-//! `tests/model/checker.rs` checks that both find the same states, verdicts and shortest paths.
 
-mod adapter;
 mod any_model;
-mod breadth;
-mod checker;
 mod control;
-mod depth;
 mod erased;
-mod expand;
 mod graph;
-mod native;
+mod search;
 mod system;
-mod visited;
 
-pub use adapter::{NamedProperty, StaterightAdapter};
 pub use any_model::{AnyModel, AnyProperty, AnyState};
-pub use checker::Checker;
-pub use control::{Control, Progress};
+pub use control::{Control, Progress, now};
 pub use graph::{Reachability, StateGraph};
-pub use native::{Search, SearchOutcome, search};
-pub use system::{Specification, System, Trace};
+pub use search::{Search, SearchOutcome};
+pub use system::{NamedProperty, Specification, System, Trace, named_properties};

@@ -1,15 +1,18 @@
 //! The traits that a model implements, and paths through its state space.
 
+use std::fmt::Debug;
 use std::hash::Hash;
+
+use stateright::{Expectation, Model};
 
 use crate::world::Kind;
 
 /// A system that can be searched.
 pub trait System: Send + Sync + 'static {
     /// The global state. Symmetric states should have the same hash.
-    type State: Clone + Hash + PartialEq + Send + Sync + std::fmt::Debug + 'static;
+    type State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static;
     /// A transition of the model.
-    type Action: Clone + PartialEq + Send + Sync + std::fmt::Debug + 'static;
+    type Action: Clone + PartialEq + Send + Sync + Debug + 'static;
 
     /// The initial state.
     fn start(&self) -> Self::State;
@@ -17,10 +20,6 @@ pub trait System: Send + Sync + 'static {
     fn enabled(&self, state: &Self::State, actions: &mut Vec<Self::Action>);
     /// Returns the state after `action`.
     fn step(&self, state: &Self::State, action: Self::Action) -> Self::State;
-    /// Like [`step`](Self::step), but overwrites `next`, so that a large state can reuse its allocations.
-    fn step_into(&self, state: &Self::State, action: Self::Action, next: &mut Self::State) {
-        *next = self.step(state, action);
-    }
 }
 
 /// A path through the state space.
@@ -76,5 +75,61 @@ pub trait Specification: System {
     /// property.
     fn is_discovery(&self, property: Self::Property, state: &Self::State) -> bool {
         self.satisfies(property, state) == (Self::kind(property) == Kind::Sometimes)
+    }
+}
+
+/// A property of a [`stateright::Model`], with its condition.
+pub type NamedProperty<M> = (&'static str, Kind, fn(&M, &<M as Model>::State) -> bool);
+
+/// All properties of a stateright model.
+pub fn named_properties<M: Model>(model: &M) -> Vec<NamedProperty<M>> {
+    let named = |property: stateright::Property<M>| {
+        let is_goal = matches!(property.expectation, Expectation::Sometimes);
+        (property.name, if is_goal { Kind::Sometimes } else { Kind::Always }, property.condition)
+    };
+    model.properties().into_iter().map(named).collect()
+}
+
+/// The model must have one initial state. An action that is ignored, or that crosses the model's boundary, leaves the
+/// state as it is.
+impl<M> System for M
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
+    M::Action: Clone + PartialEq + Send + Sync + Debug + 'static,
+{
+    type State = M::State;
+    type Action = M::Action;
+
+    fn start(&self) -> M::State {
+        self.init_states().swap_remove(0)
+    }
+
+    fn enabled(&self, state: &M::State, actions: &mut Vec<M::Action>) {
+        self.actions(state, actions);
+    }
+
+    fn step(&self, state: &M::State, action: M::Action) -> M::State {
+        let next = self.next_state(state, action).filter(|next| self.within_boundary(next));
+        next.unwrap_or_else(|| state.clone())
+    }
+}
+
+impl<M> Specification for M
+where
+    M: Model + System<State = <M as Model>::State>,
+{
+    type Property = NamedProperty<M>;
+
+    fn name((name, ..): Self::Property) -> &'static str {
+        name
+    }
+
+    fn kind((_, kind, _): Self::Property) -> Kind {
+        kind
+    }
+
+    fn satisfies(&self, (.., condition): Self::Property, state: &<M as Model>::State) -> bool {
+        condition(self, state)
     }
 }

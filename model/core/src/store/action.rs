@@ -27,6 +27,12 @@ pub enum Action {
     Cancel(usize),
     /// A copy of the writer's refused write arrives.
     Late(usize),
+    /// The writer stops waiting for its write, which stays in flight.
+    Abandon(usize),
+    /// That write arrives.
+    LateAbandoned(usize),
+    /// The store evicts the value, with its version and its tokens.
+    Evict,
     /// The task is purged or cancelled, and its name is added again.
     PurgeAndAdd,
 }

@@ -34,6 +34,11 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
             format!("{}'s server cancels the write, unless a copy was applied", client(who))
         }
         Action::Late(who) => format!("a copy of {}'s refused write {outcome}", client(who)),
+        Action::Abandon(who) => format!("{} abandons its write, which may still arrive", client(who)),
+        Action::LateAbandoned(who) => format!("{}'s abandoned write {outcome}", client(who)),
+        Action::Evict => {
+            "the store evicts the value, and with it the version and the largest token".to_owned()
+        }
         Action::PurgeAndAdd => "the task is purged or cancelled, and its name is added again".to_owned(),
     }
 }

@@ -18,7 +18,7 @@ use stateright::{Model, Property};
 
 pub use action::Action;
 pub use describe::describe;
-pub use settings::{Mutant, StoreModel, Style};
+pub use settings::{Fault, Mutant, StoreModel, Style};
 pub use state::State;
 
 impl Model for StoreModel {
@@ -35,6 +35,9 @@ impl Model for StoreModel {
         }
         if state.can_purge() {
             actions.push(Action::PurgeAndAdd);
+        }
+        if state.can_evict(self) {
+            actions.push(Action::Evict);
         }
     }
 

@@ -69,8 +69,21 @@ pub struct StoreModel {
     pub writes: u8,
     /// Whether a holder's read can go unanswered, and arrive at any later time.
     pub late_reads: bool,
+    /// A fault that the guarantees exclude.
+    pub fault: Option<Fault>,
     /// A wrong rule that the search must catch.
     pub mutant: Option<Mutant>,
+}
+
+/// Faults under which a holder can lose an update.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// All writers have the same token.
+    RepeatedToken,
+    /// A writer may go on without the outcome of one write.
+    AbandonedWrite,
+    /// The store may evict the value once.
+    Eviction,
 }
 
 /// Wrong rules.
@@ -101,6 +114,10 @@ pub enum Mutant {
 }
 
 impl StoreModel {
+    pub(super) fn token_of(&self, who: usize) -> u64 {
+        if self.fault == Some(Fault::RepeatedToken) { 1 } else { who as u64 + 1 }
+    }
+
     pub(super) fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }

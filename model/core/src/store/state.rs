@@ -1,12 +1,12 @@
 //! The writers, their steps, and the violations that those record.
 
 use redfence_proto::memory::fencing::{Reading, Refusal};
-use redfence_proto::memory::{Read, fetch, receipt};
+use redfence_proto::memory::{Guarded, Read, fetch, receipt};
 use redfence_proto::redlock::invariants;
 
 use super::action::Action;
 use super::keys::{DEADLINE, Keys, Reply, Request, fence};
-use super::settings::{Mutant, StoreModel, Style};
+use super::settings::{Fault, Mutant, StoreModel, Style};
 
 /// A reservation lasts until it is ended.
 const RESERVATION: i64 = 100;
@@ -50,6 +50,7 @@ pub(super) struct Writer {
     claim_number: Option<u32>,
     sent: u8,
     refused: Option<Write>,
+    abandoned: Option<Write>,
     has_written: bool,
     /// Whether the store has seen this writer's token.
     has_shown_token: bool,
@@ -83,11 +84,8 @@ pub struct State {
     claimant: Option<usize>,
     was_purged: bool,
     was_edited: bool,
+    was_evicted: bool,
     pub(super) violations: Violations,
-}
-
-const fn token_of(who: usize) -> u64 {
-    who as u64 + 1
 }
 
 impl State {
@@ -99,12 +97,17 @@ impl State {
             claimant: None,
             was_purged: false,
             was_edited: false,
+            was_evicted: false,
             violations: Violations::default(),
         }
     }
 
     pub(super) fn can_purge(&self) -> bool {
         !self.was_purged && self.claimant.is_some()
+    }
+
+    pub(super) fn can_evict(&self, model: &StoreModel) -> bool {
+        model.fault == Some(Fault::Eviction) && !self.was_evicted
     }
 
     pub(super) fn two_have_written(&self) -> bool {
@@ -153,6 +156,11 @@ impl State {
         }
         actions.extend(writer.has_unanswered_read.then_some(Action::LateRead(who)));
         actions.extend(writer.refused.map(|_| Action::Late(who)));
+        if writer.abandoned.is_some() {
+            actions.push(Action::LateAbandoned(who));
+        } else if model.fault == Some(Fault::AbandonedWrite) && matches!(writer.phase, Phase::Sent(_)) {
+            actions.push(Action::Abandon(who));
+        }
     }
 
     pub(super) fn apply(&mut self, model: &StoreModel, action: Action) {
@@ -162,11 +170,11 @@ impl State {
             Action::ReadLate(who) => self.read(model, who, DEADLINE),
             Action::LoseRead(who) => self.writers[who].has_unanswered_read = true,
             Action::LateRead(who) => {
-                fetch(&mut self.keys.value, Some(fence(token_of(who))), Reading::Plain, 0);
+                fetch(&mut self.keys.value, Some(fence(model.token_of(who))), Reading::Plain, 0);
                 self.writers[who].has_shown_token = true;
             }
             Action::Renew(who) => {
-                fetch(&mut self.keys.value, Some(fence(token_of(who))), Reading::Renewing(0), 0);
+                fetch(&mut self.keys.value, Some(fence(model.token_of(who))), Reading::Renewing(0), 0);
             }
             Action::Send(who) => self.send(model, who),
             Action::Unheard(who) => {
@@ -186,6 +194,26 @@ impl State {
                 let mut write = self.writers[who].refused.expect("a refused write");
                 self.violations.refused_write_applied |=
                     self.execute(model, who, &mut write) == Reply::Applied;
+            }
+            Action::Abandon(who) => {
+                let writer = &mut self.writers[who];
+                let Phase::Sent(write) = std::mem::take(&mut writer.phase) else {
+                    unreachable!("not enabled")
+                };
+                writer.abandoned = Some(write);
+                writer.base = None;
+            }
+            Action::LateAbandoned(who) => {
+                let Writer { abandoned, base, .. } = self.writers[who];
+                let mut write = abandoned.expect("an abandoned write");
+                self.execute(model, who, &mut write);
+                self.writers[who].abandoned = Some(write);
+                // The writer does not learn what it has written.
+                self.writers[who].base = base;
+            }
+            Action::Evict => {
+                self.keys.value = Guarded::default();
+                self.was_evicted = true;
             }
             Action::PurgeAndAdd => {
                 self.keys.purge_and_add(model);
@@ -209,7 +237,7 @@ impl State {
 
     fn read(&mut self, model: &StoreModel, who: usize, now: i64) {
         let style = self.style(who);
-        let token = style.has_lease().then_some(fence(token_of(who)));
+        let token = style.has_lease().then_some(fence(model.token_of(who)));
         let reading = match style {
             Style::LockedUpdate => Reading::Reserving(RESERVATION),
             _ if model.has_mutant(Mutant::NoReadVersion) => Reading::Renewing(0),
@@ -255,7 +283,7 @@ impl State {
             has_receipt: style.is_result()
                 || matches!(style, Style::Versioned | Style::Removal | Style::Edit),
             is_removal: style == Style::Removal,
-            token: (style.has_lease() && !omits_fence).then_some(token_of(who)),
+            token: (style.has_lease() && !omits_fence).then_some(model.token_of(who)),
             expected: writer.base.filter(|_| sends_version).map(|base| base.version),
             record_version: record_version.flatten(),
         };

@@ -213,6 +213,10 @@ pub enum Rejoin {
     AsIfNew,
     /// Like `AsIfNew`, after a restart delay of this many ticks.
     AfterSilence(u8),
+    /// Like `AsIfNew`, with the largest counter that any node has had, as from a clock that is ahead of all of them.
+    AboveCounters,
+    /// Like `AsIfNew`, with the largest token that has been issued.
+    AboveTokens,
 }
 
 /// How often a client generates a new owner value.

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use redfence_model::checker::registry::{self, Entry, Finding, Run};
-use redfence_model::checker::{Checker, Control};
+use redfence_model::checker::{Control, now};
 use redfence_model::explorer::{draw, report, trace};
 use redfence_model::world;
 use redfence_model::world::scenario::{self, Size};
@@ -73,12 +73,13 @@ enum Command {
     ///   explore check --nodes 3 --clients 2 --ttl 3 --fault pause --fence none
     ///
     /// The answer covers mutual exclusion, token order and lost updates. Ctrl-C stops the search, and prints what it
-    /// has found. The exit code is 1 if a property is left unknown, or differs from its expected verdict.
+    /// has found. The exit code is 3 if a question has a violation. Otherwise it is 1 if a property is left unknown, or
+    /// differs from its expected verdict.
     #[command(verbatim_doc_comment)]
     Check(Box<check::Check>),
     /// Print the shortest trace to a violation of a property, or to an instance of it.
     ///
-    /// If only the reduced model is small enough for a search, a shorter trace may exist, and the output says so.
+    /// If the model is too large for that search, a shorter trace may exist, and the output says so.
     Trace {
         /// Name of the scenario, or of a question such as `custom~fence=none~pause=1`.
         scenario: String,
@@ -147,7 +148,6 @@ fn list(json: bool) -> ExitCode {
         let size = match scenario.size {
             Size::Quick => "",
             Size::Full => " (long)",
-            Size::Open => " (open)",
         };
         print_line(&format!("{:width$}  {}{size}", scenario.name, scenario.shows));
     }
@@ -161,7 +161,10 @@ fn print_trace(
     svg: Option<&Path>,
     control: &Control,
 ) -> ExitCode {
-    let traced = if property.is_none() && world::question::is_question(name) {
+    let is_question = world::question::is_question(name);
+    let deadline = is_question.then(|| now() + world::question::DEFAULT_TIME);
+    let control = &Control { deadline, ..control.clone() };
+    let traced = if property.is_none() && is_question {
         first_violation(name, control)
     } else {
         search_trace(name, property, svg.is_some(), control)
@@ -221,7 +224,7 @@ fn search_trace(
 fn first_violation(name: &str, control: &Control) -> Result<(Entry, Finding, Run), ExitCode> {
     let entry = find_scenario(name)?;
     let scenario = entry.scenario().expect("a question belongs to the main model");
-    let answer = world::question::answer(scenario, Checker::Stateright, 1, control);
+    let answer = world::question::answer(scenario, check::default_threads(), control);
     for (finding, _) in answer.invariants() {
         if let Some(run) = answer.run(finding) {
             return Ok((entry, *finding, run.clone()));

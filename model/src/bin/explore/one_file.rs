@@ -53,6 +53,9 @@ impl Explorer {
             if !is_listening && TcpStream::connect(address).is_ok() {
                 is_listening = true;
                 print_line(&format!("http://{address}/   (Ctrl-C ends it)"));
+                print_line(
+                    "The page searches only the states that you open, until you press \"Run to completion\".",
+                );
             }
             std::thread::sleep(POLL_INTERVAL);
         }

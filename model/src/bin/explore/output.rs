@@ -4,6 +4,8 @@ use std::process::ExitCode;
 
 /// The exit status for invalid arguments.
 pub(crate) const USAGE_ERROR: u8 = 2;
+/// The exit status of a question with a violation.
+pub(crate) const VIOLATION: u8 = 3;
 
 /// Prints a line. Exits successfully if stdout cannot be written, as after a closed pipe.
 pub(crate) fn print_line(text: &str) {

@@ -45,9 +45,11 @@ fn show(title: &str, progress: &Progress, ended: &AtomicBool) {
         let depth = progress.depth.load(Ordering::Relaxed);
         let rate = states.saturating_sub(last) * 1_000 / POLL_INTERVAL.as_millis() as u64;
         last = states;
-        eprint!("\r\x1b[K{title}: {states} states, {rate}/s, depth {depth}");
-        if frontier > 0 {
-            eprint!(", frontier {frontier}");
+        let random_runs = progress.random_runs.load(Ordering::Relaxed);
+        if random_runs > 0 {
+            eprint!("\r\x1b[K{title}: {random_runs} random runs");
+        } else {
+            eprint!("\r\x1b[K{title}: {states} states, {rate}/s, depth {depth}, frontier {frontier}");
         }
         let _ = std::io::stderr().flush();
     }

@@ -25,8 +25,7 @@ const INTRODUCTION: &str = "\
 
 A scenario is a bounded configuration of a model, with an expected verdict for each property.
 `explore check NAME` searches it and fails if a verdict, a state count or a trace length differs
-from this page. Add `--checker stateright` to search with stateright. `scripts/test all` checks every
-scenario that is not marked as long or open.
+from this page. `scripts/test all` checks every scenario that is not marked as long.
 
 | Verdict | Meaning |
 |---|---|
@@ -154,14 +153,10 @@ fn description(entry: &Entry) -> String {
     let assumed = entry.assumptions.iter().map(|(_, value)| value.clone());
     let assumed = assumed.filter(|value| value != "none" && value != "not modeled");
     let assumes = counts.into_iter().chain(assumed).collect::<Vec<_>>().join("; ");
-    let verdicts: Vec<String> = match size {
-        Size::Open => vec!["unknown: no search has run to completion".into()],
-        _ => entry.expect.iter().map(format_finding).collect(),
-    };
+    let verdicts: Vec<String> = entry.expect.iter().map(format_finding).collect();
     let shows = match size {
         Size::Quick => shows.to_owned(),
         Size::Full => format!("{shows} (long)"),
-        Size::Open => format!("{shows} (open)"),
     };
     let mutant = mutant.map_or(String::new(), |mutant| format!("; mutant `{mutant}`"));
     let verdicts = verdicts.join(", ");

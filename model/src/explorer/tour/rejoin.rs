@@ -334,7 +334,7 @@ const SLOW_HEARTBEAT: Lesson = Lesson {
     title: "A heartbeat overtakes the copy",
     setting: "No process watches a portable lease between its heartbeats. Its user relies on it for as long \
               as the last successful heartbeat promised. Here process C sends a heartbeat with a longer TTL, \
-              which reaches one node just after a joiner has read it. This is the failure of lesson 8, but \
+              which reaches one node just after a joiner has read it. This is the failure of lesson 9, but \
               no holder has to crash.",
     property: MutualExclusion,
     opening: &[

@@ -3,7 +3,7 @@
 use crate::checker::described::adapt;
 use crate::checker::entry::{Entry, Model, mutant_assumption};
 use crate::checker::finding::expect_violations;
-use crate::smaller::store::{self, Mutant, StoreModel, Style};
+use crate::smaller::store::{self, Fault, Mutant, StoreModel, Style};
 use crate::world::scenario::Size;
 
 const STORE: Model = Model {
@@ -13,13 +13,17 @@ const STORE: Model = Model {
 };
 
 const PAIRS: StoreModel =
-    StoreModel { writers: 2, styles: Style::ALL, writes: 3, late_reads: true, mutant: None };
+    StoreModel { writers: 2, styles: Style::ALL, writes: 3, late_reads: true, fault: None, mutant: None };
 const TRIPLES: StoreModel = StoreModel { writers: 3, writes: 2, late_reads: false, ..PAIRS };
 const EDITS: StoreModel = StoreModel { styles: &[Style::Edit, Style::LockedUpdate], writes: 3, ..TRIPLES };
+const HOLDERS: StoreModel = StoreModel { styles: &[Style::Holder], late_reads: false, ..PAIRS };
+const VERSIONED: StoreModel = StoreModel { styles: &[Style::Versioned, Style::LockedUpdate], ..HOLDERS };
 
 pub(crate) fn entries() -> Vec<Entry> {
     let with_mutant =
         |title, mutant, violated| entry(title, StoreModel { mutant: Some(mutant), ..PAIRS }, &[violated]);
+    let loses_update =
+        |title, fault| entry(title, StoreModel { fault: Some(fault), ..HOLDERS }, &["no-lost-update"]);
     vec![
         entry(("store-pairs", "no two writers of any styles lose an update"), PAIRS, &[]).with_states(99_469),
         Entry {
@@ -33,6 +37,21 @@ pub(crate) fn entries() -> Vec<Entry> {
             StoreModel { mutant: Some(Mutant::EditsShareNoKey), ..EDITS },
             &["at-most-once"],
         ),
+        loses_update(("store-repeated-token", "a token is issued twice"), Fault::RepeatedToken)
+            .excluded_by("ordered-tokens"),
+        loses_update(
+            ("store-abandoned-write", "a holder without versions does not wait for its write"),
+            Fault::AbandonedWrite,
+        )
+        .excluded_by("sequential-holders"),
+        entry(
+            ("store-abandoned-versioned", "writers that send versions may abandon their writes"),
+            StoreModel { fault: Some(Fault::AbandonedWrite), ..VERSIONED },
+            &[],
+        )
+        .with_states(30_071),
+        loses_update(("store-eviction", "the store evicts the value"), Fault::Eviction)
+            .excluded_by("durable-store"),
         with_mutant(
             ("store-no-read-version", "a fenced read records no version"),
             Mutant::NoReadVersion,
@@ -95,9 +114,15 @@ pub(crate) fn entries() -> Vec<Entry> {
 fn entry(title: (&'static str, &'static str), model: StoreModel, violated: &[&'static str]) -> Entry {
     let system = adapt(model, |before, action, after| store::describe(before, *action, after));
     let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-    let StoreModel { writers, writes, late_reads, mutant, .. } = model;
+    let StoreModel { writers, writes, late_reads, fault, mutant, .. } = model;
     let reads = if late_reads { ", late reads" } else { "" };
-    let others = if model.styles == Style::ALL { "1 purge" } else { "edits and locked updates" };
+    let others = match fault {
+        Some(Fault::RepeatedToken) => "equal tokens",
+        Some(Fault::AbandonedWrite) => "1 abandoned write each",
+        Some(Fault::Eviction) => "1 eviction",
+        None if model.styles == Style::ALL => "1 purge",
+        None => "edits and locked updates",
+    };
     let assumptions_text =
         format!("{writers} writers, {writes} writes, {others}{reads}{}", mutant_assumption(mutant));
     Entry::new(STORE, title, assumptions_text, system, expect)

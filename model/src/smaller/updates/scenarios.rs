@@ -13,8 +13,7 @@ const UPDATES: Model = Model {
     about: "One update of shared memory, under lost replies, late writes and an expiring lease.",
 };
 
-/// Scenarios of one update. Each mutant runs with one strategy; `tests/model/updates.rs` covers the other
-/// strategies.
+/// Scenarios of one update. Each mutant runs with one strategy.
 pub(crate) fn entries() -> Vec<Entry> {
     use updates::Mutant;
     const WINDOW: u64 = 2;

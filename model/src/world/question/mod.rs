@@ -10,7 +10,7 @@ mod validation;
 mod warnings;
 mod wording;
 
-pub use answer::{Answer, answer, holding_invariants};
+pub use answer::{Answer, DEFAULT_TIME, answer, holding_invariants};
 pub use name::{CUSTOM, Error, base_name, command, find, is_question, with_changes};
 pub use setting::{Setting, Values};
 pub use wording::{bounds_in_words, in_words};

@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use super::answer::properties;
 use super::setting::Setting;
 use super::validation::{add_joiners, validate};
+use super::wording::in_words;
 use crate::world::scenario::{self, Expect, Scenario, Size, Verdict};
 use crate::world::{Settings, Time};
 
@@ -19,7 +20,7 @@ pub(super) const CUSTOM_SETTINGS: Settings =
 /// Precedes each change in a name.
 const SEPARATOR: char = '~';
 
-/// The limit on distinct questions. Each leaks its name and its joiners, which a scenario borrows for `'static`.
+/// The limit on distinct questions. Each leaks its name, its sentence and its joiners, which a scenario borrows for `'static`.
 const MAX_QUESTIONS: usize = 1_000;
 static QUESTIONS: Mutex<BTreeMap<&'static str, Scenario>> = Mutex::new(BTreeMap::new());
 
@@ -92,15 +93,16 @@ pub fn find(name: &str) -> Result<Scenario, Error> {
     };
     let settings = changed(&base, name).map_err(Error::Refused)?;
     let unknown = |property| Expect { property, verdict: Verdict::Unknown, steps: None };
-    let question = Scenario {
+    let mut question = Scenario {
         name: name.to_owned().leak(),
-        shows: "a question with its own faults and bounds",
+        shows: "",
         settings,
         expect: properties(&settings, &recorded).into_iter().map(unknown).collect(),
         states: None,
-        size: Size::Open,
+        size: Size::Full,
         conditions: Vec::new(),
     };
+    question.shows = in_words(&question).leak();
     questions.insert(question.name, question.clone());
     Ok(question)
 }

@@ -2,7 +2,7 @@
 
 use redfence_proto::redlock::Mode;
 
-use crate::world::{Fault, Guard, Hint, Rejoin, Settings, Time, UNLIMITED, Workload};
+use crate::world::{Fault, Guard, Hint, MAX_NODES, Rejoin, Settings, Time, UNLIMITED, Workload};
 
 /// One field of the form, and one part of a question's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,6 +25,8 @@ pub enum Setting {
     SlowClients,
     /// The attempts of each client.
     Attempts,
+    /// The first counter of each node.
+    Counters,
     /// How often this fault may happen.
     Fault(Fault),
 }
@@ -36,7 +38,12 @@ pub enum Values {
     Numbers(u8, u8),
     /// One of these words.
     Words(&'static [&'static str]),
+    /// For each node a number up to this, separated by commas.
+    OfEachNode(u8),
 }
+
+/// A model has few tokens, and only the differences between counters matter.
+const MAX_COUNTER: u8 = 3;
 
 const PROTOCOLS: [(&str, Mode); 2] = [("fenced", Mode::Fenced), ("classic", Mode::Classic)];
 const FENCES: [(&str, Guard); 3] =
@@ -63,7 +70,7 @@ impl Setting {
     /// Every setting, in the order in which a question's name lists them.
     pub fn all() -> impl Iterator<Item = Self> {
         let size = [Self::Nodes, Self::Clients, Self::Protocol, Self::Fence, Self::Ttl];
-        let bounds = [Self::Attempts, Self::Margin, Self::FastNodes, Self::SlowClients];
+        let bounds = [Self::Attempts, Self::Margin, Self::FastNodes, Self::SlowClients, Self::Counters];
         size.into_iter().chain(bounds).chain(Fault::ALL.iter().copied().map(Self::Fault))
     }
 
@@ -85,6 +92,7 @@ impl Setting {
             Self::Fence => "fence",
             Self::SlowClients => "slow-clients",
             Self::Attempts => "attempts",
+            Self::Counters => "counters",
             Self::Fault(fault) => fault.name(),
         }
     }
@@ -114,6 +122,9 @@ impl Setting {
             }
             Self::SlowClients => "A client's clock may run slow, and miss up to this many ticks.",
             Self::Attempts => "How often each client asks for the lock.",
+            Self::Counters => {
+                "The nodes' first token counters, such as 1,0,0. From equal ones, some wrong rules pass."
+            }
             Self::Fault(fault) => fault.description(),
         }
     }
@@ -126,6 +137,7 @@ impl Setting {
             Self::Ttl => Values::Numbers(1, 5),
             Self::Margin => Values::Numbers(0, 4),
             Self::Attempts => Values::Numbers(1, 2),
+            Self::Counters => Values::OfEachNode(MAX_COUNTER),
             Self::FastNodes | Self::SlowClients | Self::Fault(_) => Values::Numbers(0, 2),
             Self::Protocol => Values::Words(&[PROTOCOLS[0].0, PROTOCOLS[1].0]),
             Self::Fence => Values::Words(&[FENCES[0].0, FENCES[1].0, FENCES[2].0]),
@@ -142,6 +154,10 @@ impl Setting {
                 let Workload::Update(guard) = settings.workload else { return None };
                 return word_for(&FENCES, guard);
             }
+            (Self::Counters, _) => {
+                let counters = settings.numbers.iter().take(settings.nodes).map(u8::to_string);
+                return Some(counters.collect::<Vec<_>>().join(","));
+            }
             (Self::Fault(fault), _) => settings.faults.counts()[fault as usize],
             (Self::Attempts, _) => settings.attempts,
             (_, Time::Untimed) => return None,
@@ -155,8 +171,13 @@ impl Setting {
 
     /// Changes the setting. The error says why `text` is refused.
     pub(super) fn set(self, settings: &mut Settings, text: &str) -> Result<(), String> {
+        if self == Self::Counters {
+            settings.numbers = parse_counters(text)?;
+            return Ok(());
+        }
         let value = self.parse(text)?;
         match (self, &mut settings.time) {
+            (Self::Counters, _) => unreachable!("they are set above"),
             (Self::Nodes, _) => settings.nodes = value.into(),
             (Self::Clients, _) => settings.clients = value.into(),
             (Self::Attempts, _) => settings.attempts = value,
@@ -184,6 +205,7 @@ impl Setting {
     fn parse(self, text: &str) -> Result<u8, String> {
         let name = self.label();
         match self.values() {
+            Values::OfEachNode(_) => unreachable!("they are no single number"),
             Values::Words(words) => {
                 let index = (0..).zip(words).find(|(_, word)| **word == text).map(|(index, _)| index);
                 index.ok_or_else(|| format!("{name}: `{text}` is not one of {}", words.join(", ")))
@@ -200,6 +222,18 @@ impl Setting {
             },
         }
     }
+}
+
+/// Omitted counters are 0.
+fn parse_counters(text: &str) -> Result<[u8; MAX_NODES], String> {
+    let invalid =
+        || format!("counters: `{text}` is not a number from 0 to {MAX_COUNTER} for each node, as in 1,0,0");
+    let mut counters = [0; MAX_NODES];
+    for (node, part) in text.split(',').enumerate() {
+        let counter = part.trim().parse().ok().filter(|counter| *counter <= MAX_COUNTER);
+        *counters.get_mut(node).ok_or_else(invalid)? = counter.ok_or_else(invalid)?;
+    }
+    Ok(counters)
 }
 
 fn word_for<T: PartialEq>(words: &[(&str, T)], value: T) -> Option<String> {

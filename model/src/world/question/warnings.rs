@@ -66,7 +66,7 @@ fn unprotected_store(settings: &Settings, found: &[Finding]) -> Option<&'static 
         }
         Verdict::Holds if is_write_instant(settings) => Some(
             "a write takes no time in this question, and this store does not check every token; \
-             `--fault pause` delays the write",
+             the fault `pause` delays the write",
         ),
         _ => None,
     }

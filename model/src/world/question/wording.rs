@@ -43,6 +43,9 @@ fn phrase(setting: Setting, settings: &Settings) -> Option<String> {
             Workload::Update(Guard::Writes) => Some("a fence on writes only".to_owned()),
             _ => None,
         },
+        (Setting::Counters, _) if settings.numbers.iter().any(|counter| *counter > 0) => {
+            Some(format!("counters that begin at {}", setting.get(settings)?))
+        }
         (Setting::Attempts, _) => Some(format!("{} each", count(settings.attempts, "attempt"))),
         (Setting::Ttl, Time::Timed { ttl, .. }) => Some(format!("a TTL of {}", count(ttl, "tick"))),
         (Setting::Margin, Time::Timed { margin, .. }) => {

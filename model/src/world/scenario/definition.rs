@@ -71,8 +71,6 @@ pub enum Size {
     Quick,
     /// Longer: part of `explore check --all` only.
     Full,
-    /// Too large for any search to have completed, so it has no verdict. It can still be searched by name.
-    Open,
 }
 
 /// What is expected of one property.

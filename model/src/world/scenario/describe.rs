@@ -66,6 +66,10 @@ pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
     match settings.rejoin {
         Rejoin::AsItIs => {}
         Rejoin::AsIfNew => list.push(("rejoin", "a wiped node votes at once, as if new".into())),
+        Rejoin::AboveCounters => {
+            list.push(("rejoin", "a wiped node votes at once, above every counter".into()))
+        }
+        Rejoin::AboveTokens => list.push(("rejoin", "a wiped node votes at once, above every token".into())),
         Rejoin::AfterSilence(ticks) => {
             list.push(("rejoin", format!("a wiped node has a restart delay of {ticks} ticks")))
         }

@@ -13,11 +13,6 @@ pub use catalog::everything;
 pub use definition::{Expect, Scenario, Size, Verdict};
 pub use describe::{assumptions, bounds, replayed};
 
-/// All scenarios except the [`Size::Open`] ones, in the manual's order.
-pub fn all() -> Vec<Scenario> {
-    everything().into_iter().filter(|scenario| scenario.size != Size::Open).collect()
-}
-
 /// The scenario with this name, or names that are like it.
 pub fn find(name: &str) -> Result<Scenario, Vec<&'static str>> {
     let all = everything();

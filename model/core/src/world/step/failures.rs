@@ -57,12 +57,16 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.spend_fault(Fault::Wipe);
         let at = usize::from(node);
         let lost = self.state.nodes[at].lost || self.state.nodes[at].high.is_some();
+        let largest_counter = self.state.nodes.iter().map(|node| node.number).max().unwrap_or(0);
+        let largest_token = to_u8(self.state.issued.checked_ilog2().unwrap_or(0).into());
         self.update_node(node, |node| node.wipe());
         let node = &mut self.state.nodes[at];
         node.entries = Entries::default();
         match self.settings.rejoin {
             Rejoin::AsItIs => node.lost = lost,
             Rejoin::AsIfNew => *node = Node::member(self.settings, 0),
+            Rejoin::AboveCounters => *node = Node::member(self.settings, largest_counter),
+            Rejoin::AboveTokens => *node = Node::member(self.settings, largest_token),
             Rejoin::AfterSilence(ticks) => {
                 *node = Node { silent: ticks, ..Node::member(self.settings, 0) };
             }

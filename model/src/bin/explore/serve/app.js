@@ -78,13 +78,26 @@ async function look(progress) {
   const answer = await fetch("/run/progress").catch(() => null);
   if (!answer) { progress.querySelector("[role=status]").textContent = "the server has stopped"; return; }
   const now = await answer.json();
-  if (!now.running) { location.replace("/run"); return; }
+  if (!now.running) { showResult(progress); return; }
   for (const field of progress.querySelectorAll("[data-field]")) {
     const value = now[field.dataset.field];
     field.textContent = field.dataset.field === "seconds" ? value.toFixed(1) : String(value);
   }
   setTimeout(() => look(progress), 400);
 }
+
+// Replaces only the progress, so that the form keeps what was typed during the search.
+async function showResult(progress) {
+  const text = await fetch("/run").then((response) => response.text());
+  progress.replaceWith(new DOMParser().parseFromString(text, "text/html").getElementById("progress"));
+  document.querySelector("form.question button").disabled = false;
+}
+
+document.addEventListener("submit", (event) => {
+  if (!event.target.closest("#progress")) return;
+  event.preventDefault();
+  fetch(event.target.action, { method: "POST" });
+});
 
 const progress = document.querySelector("#progress[data-running=true]");
 if (progress) setTimeout(() => look(progress), 400);

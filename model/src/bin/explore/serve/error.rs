@@ -72,7 +72,7 @@ impl IntoResponse for PageError {
         let body = html! {
             @if self.is_temporary { meta http-equiv="refresh" content="1"; }
             h1 { (title) }
-            p class="error" role=[self.is_temporary.then_some("status")] { (self.text) }
+            p class="error" role=[self.is_temporary.then_some("status")] { (pages::prose(&self.text)) }
             @if !self.suggestions.is_empty() {
                 p { "Did you mean" }
                 ul { @for (name, href) in &self.suggestions { li { a href=(href) { (name) } } } }

@@ -4,8 +4,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use redfence_model::checker::{AnyState, StateGraph, System};
+use redfence_model::checker::{AnyState, Control, StateGraph, System, now};
 use redfence_model::world::question;
 use redfence_model::world::scenario::Scenario;
 
@@ -14,8 +15,9 @@ use super::run::Runs;
 /// The limit of one search, which takes a few seconds.
 const MAX_STATES: usize = 250_000;
 const MAX_GRAPHS: usize = 8;
-/// The limit of the search for a question's verdicts, which keeps no transitions.
+/// The limits of the search for a question's verdicts, which keeps no transitions.
 const MAX_VERDICT_STATES: u64 = 2_000_000;
+const MAX_VERDICT_TIME: Duration = Duration::from_secs(30);
 
 /// What the server knows about the states of scenarios.
 pub(super) struct Knowledge<'a> {
@@ -84,7 +86,9 @@ impl Graphs {
         }
         cache.running_question.get_or_insert_with(|| {
             let searched = scenario.clone();
-            let search = move || question::holding_invariants(&searched, MAX_VERDICT_STATES);
+            let deadline = Some(now() + MAX_VERDICT_TIME);
+            let control = Control { deadline, max_states: Some(MAX_VERDICT_STATES), ..Control::default() };
+            let search = move || question::holding_invariants(&searched, &control);
             (scenario.name, std::thread::spawn(search))
         });
         None

@@ -28,6 +28,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use maud::Markup;
+use redfence_model::world::question;
 
 use crate::file::TraceFile;
 use crate::output;
@@ -306,8 +307,9 @@ async fn compare(State(app): State<Arc<AppState>>, Query(query): QueryParameters
 
 async fn run_page(State(app): State<Arc<AppState>>, Query(query): QueryParameters) -> PageResult {
     let status = app.runs.status();
-    let name = query.get("scenario").map(String::as_str).or(status.scenario).unwrap_or(pages::run::EXAMPLE);
-    page(pages::run::page(&status, &selection::scenario(name)?, None))
+    let name = query.get("scenario").map(String::as_str).or(status.scenario).unwrap_or(question::CUSTOM);
+    let shown = app.runs.status_of(name);
+    page(pages::run::page(&status, shown.as_ref(), &selection::scenario(name)?, None))
 }
 
 async fn run_start(
@@ -319,7 +321,7 @@ async fn run_start(
         let base = form.get("scenario").and_then(|name| selection::scenario(name).ok());
         let Some((base, reason)) = base.zip(error.bad_request_text()) else { return Err(error) };
         let refused = pages::run::Refused { reason, form: &form };
-        let shown = page(pages::run::page(&app.runs.status(), &base, Some(&refused)));
+        let shown = page(pages::run::page(&app.runs.status(), None, &base, Some(&refused)));
         return Ok((StatusCode::BAD_REQUEST, shown).into_response());
     }
     Ok(Redirect::to("/run").into_response())

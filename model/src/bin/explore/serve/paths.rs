@@ -8,9 +8,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use redfence_model::checker::Control;
 use redfence_model::checker::registry::{self, Run};
+use redfence_model::checker::{Control, now};
 use redfence_model::explorer::trace::Error;
+use redfence_model::world::question;
 use tokio::time::Instant;
 
 use super::error::PageError;
@@ -149,7 +150,9 @@ impl ShortestPaths {
         if entries.get(&name).is_some_and(|entry| !entry.is_retry_due()) {
             return;
         }
-        let control = Control::default();
+        // A question ends with random runs, unless its search is stopped.
+        let deadline = question::is_question(scenario.name).then(|| now() + MAX_SEARCH_TIME);
+        let control = Control { deadline, ..Control::default() };
         entries.insert(name, CacheEntry::Searching { control: control.clone(), idle_polls: 0 });
         let (cache, scenario) = (self.cache.clone(), scenario.clone());
         std::thread::spawn(move || cache.search(&scenario, property, &control));

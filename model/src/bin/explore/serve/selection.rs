@@ -217,13 +217,20 @@ pub(super) fn scenario(name: &str) -> Result<Scenario, PageError> {
 /// The scenario with this name, changed by the form's fields that differ from it. An empty field changes nothing.
 pub(super) fn from_form(name: &str, form: &HashMap<String, String>) -> Result<Scenario, PageError> {
     let base = scenario(name)?;
-    let change = |setting: Setting| {
-        let former =
-            || form.iter().find(|(name, _)| Setting::named(name) == Some(setting)).map(|(_, value)| value);
-        let value = form.get(setting.name()).or_else(former).filter(|value| !value.is_empty())?;
-        (setting.get(&base.settings).as_ref() != Some(value)).then_some((setting.name(), value.as_str()))
+    let field = |setting: Setting| {
+        let labelled = || form.get(setting.label());
+        form.get(setting.name()).or_else(labelled).filter(|value| !value.is_empty())
     };
-    scenario(&question::with_changes(base.name, Setting::all().filter_map(change)))
+    let differs = |setting: Setting| {
+        field(setting).is_some_and(|value| setting.get(&base.settings).as_ref() != Some(value))
+    };
+    // Another protocol has another default for the fence, so the form's own must be stated.
+    let is_stated =
+        |setting: &Setting| differs(*setting) || (*setting == Setting::Fence && differs(Setting::Protocol));
+    let changes = Setting::all()
+        .filter(is_stated)
+        .filter_map(|setting| Some((setting.name(), field(setting)?.as_str())));
+    scenario(&question::with_changes(base.name, changes))
 }
 
 /// The property of this name.

@@ -137,6 +137,8 @@ addEventListener("DOMContentLoaded", () => {
   document.addEventListener("click", (event) => {
     const control = event.target.closest(".controls button");
     if (control) return act(control.name);
+    // After a click, the arrow keys must still step. They scroll only a diagram that Tab has reached.
+    event.target.closest(".scroller")?.blur();
     const link = event.target.closest("[data-go], [data-step]");
     if (!link || isModified(event)) return;
     event.preventDefault();

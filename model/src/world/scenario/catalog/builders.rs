@@ -72,12 +72,6 @@ pub(super) fn long(scenario: Scenario) -> Scenario {
     Scenario { size: Size::Full, ..scenario }
 }
 
-/// Marks a scenario as too large to search exhaustively, so that its expectations are unverified.
-#[inline(never)]
-pub(super) fn open(scenario: Scenario) -> Scenario {
-    Scenario { size: Size::Open, states: None, ..scenario }
-}
-
 /// The base for token scenarios: no resource, releases or abandoned attempts. A client that waits forever
 /// subsumes one that gives up.
 pub(super) const TOKENS_ONLY: Settings = Settings {

@@ -1,18 +1,77 @@
-//! Scenarios of five nodes and three clients, the size at which the tests count to 3000.
+//! Questions about a deployment: the size at which the tests count to 3000, a restart, and a second attempt.
 
 use super::builders::{
     QUESTION, drift, faults, guard, holds, long, reached, scenario, violated_eventually, with_counters,
+    with_mutant,
 };
-use crate::world::Property::{FenceRefuses, MutualExclusion, NoLostUpdate, SecondWin, TokenOrder};
+use crate::world::Property::{
+    Confirm, FenceRefuses, Joined, MutualExclusion, NoLostUpdate, SecondWin, TokenOrder,
+};
 use crate::world::scenario::Scenario;
-use crate::world::{Faults, Guard, Settings};
+use crate::world::{Faults, Guard, JoinTask, Settings};
 
 const FAULTS: Faults = Faults { pause: 1, partition: 1, ..Faults::NONE };
 
 /// The question `--nodes 5 --clients 3 --drift 1 --fault pause --fault partition`.
 const DEPLOYMENT: Settings = Settings { nodes: 5, clients: 3, faults: FAULTS, ..drift(QUESTION, 1, 1, 0) };
 
+/// The question `--fault empty-restart --fault pause`.
+const EMPTY_RESTART: Settings = Settings {
+    joiners: &[JoinTask::new(2)],
+    snapshots: true,
+    atomic_reads: true,
+    in_turn: true,
+    ..faults(QUESTION, Faults { pause: 1, wipe: 1, ..Faults::NONE })
+};
+
+/// The question `--attempts 2 --fault pause`.
+const TWO_ATTEMPTS: Settings =
+    Settings { attempts: 2, ..faults(QUESTION, Faults { pause: 1, ..Faults::NONE }) };
+
 pub(super) fn scenarios() -> Vec<Scenario> {
+    [five_nodes(), restart_and_retry()].concat()
+}
+
+fn restart_and_retry() -> Vec<Scenario> {
+    let safe = |goal| {
+        [holds(MutualExclusion), holds(TokenOrder), holds(NoLostUpdate), reached(SecondWin), reached(goal)]
+    };
+    let control = |mutant, name, shows, settings, invariant| {
+        with_mutant(mutant, scenario(name, shows, settings, 0, &[violated_eventually(invariant)]))
+    };
+    vec![
+        scenario(
+            "fact10-empty-restart",
+            "a node restarts empty and rejoins, beside a pause: all three properties hold",
+            EMPTY_RESTART,
+            1_375_378,
+            &safe(Joined),
+        ),
+        control(
+            "no-copy",
+            "fact10-no-copy",
+            "the same if the rejoin copies no lease: two clients hold the lock",
+            EMPTY_RESTART,
+            MutualExclusion,
+        ),
+        scenario(
+            "fact11-two-attempts",
+            "two attempts of each client, and a pause: all three properties hold",
+            TWO_ATTEMPTS,
+            682_230,
+            &safe(Confirm),
+        ),
+        control(
+            "no-write-back",
+            "fact11-no-write-back",
+            "the same without the confirm round: tokens are out of order",
+            TWO_ATTEMPTS,
+            TokenOrder,
+        ),
+    ]
+}
+
+fn five_nodes() -> Vec<Scenario> {
     let safe = [
         holds(MutualExclusion),
         holds(TokenOrder),

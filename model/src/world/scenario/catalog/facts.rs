@@ -1,8 +1,7 @@
 //! Scenarios for the claims that the design relies on.
 
 use super::builders::{
-    FENCED, QUESTION, TOKENS_ONLY, drift, faults, guard, holds, long, open, reached, reached_in, scenario,
-    violated,
+    FENCED, QUESTION, TOKENS_ONLY, drift, faults, guard, holds, long, reached, reached_in, scenario, violated,
 };
 use crate::world::Property::{
     AllWin, Confirm, Failure, FenceRefuses, MutualExclusion, NoExpiredGrant, NoLostUpdate, NoWakeUpLoop,
@@ -100,20 +99,6 @@ pub(super) fn scenarios() -> Vec<Scenario> {
                 reached(Failure),
             ],
         ),
-        open(scenario(
-            "fact7-classic-two-attempts",
-            "two attempts each",
-            Settings { attempts: 2, ..Settings::CLASSIC },
-            0,
-            &[
-                holds(MutualExclusion),
-                holds(NoLostUpdate),
-                holds(ReleaseSafety),
-                holds(Orphan),
-                holds(NoWakeUpLoop),
-                reached(AllWin),
-            ],
-        )),
         scenario(
             "fact7-fenced",
             "the fenced protocol with accurate clocks: exclusion and token order both hold",

@@ -4,8 +4,7 @@
 //! `j5` lost lock keys. A joiner can always stop at any step, since its requests may never arrive.
 
 use super::builders::{
-    REDUCED, breaks_token_order, faults, holds, long, open, reached, scenario, violated, with_counters,
-    with_mutant,
+    REDUCED, breaks_token_order, faults, holds, long, reached, scenario, violated, with_counters, with_mutant,
 };
 use crate::world::Property::{AllWin, Joined, MutualExclusion, SecondWin, TokenOrder};
 use crate::world::scenario::Scenario;
@@ -151,28 +150,6 @@ fn concurrent_joiners() -> Vec<Scenario> {
             3_522_377,
             "one of two joiners crashes at any step; what it has sent may still arrive",
             with_atomic_probes(TWO_JOINERS, Faults { wipe: 1, joiner_crash: 1, ..NONE }),
-        )),
-        open(safe(
-            "j2-late-raise",
-            0,
-            "a raise arrives after its join has ended and its node has rejoined",
-            with_counters(
-                with_atomic_probes(TWO_JOINERS, Faults { wipe: 1, restart: 1, ..NONE }),
-                ONE_COUNTER_AHEAD,
-            ),
-        )),
-        open(safe("j2-three-joiners", 0, "three joiners at once", with_atomic_probes(THREE_JOINERS, WIPE))),
-        open(safe(
-            "j2-five-nodes",
-            0,
-            "two joiners at once on five nodes, two data losses",
-            Settings { nodes: 5, ..with_atomic_probes(TWO_JOINERS, two_losses) },
-        )),
-        open(safe(
-            "j2-five-nodes-three-joiners",
-            0,
-            "three joiners at once on five nodes, two data losses",
-            Settings { nodes: 5, ..with_atomic_probes(THREE_JOINERS, two_losses) },
         )),
         long(
             breaks_token_order(

@@ -21,7 +21,7 @@ mod tokens;
 
 use super::Scenario;
 
-/// All scenarios, including the open ones, in the manual's order.
+/// All scenarios, in the manual's order.
 pub fn everything() -> Vec<Scenario> {
     let mut all = Vec::new();
     all.extend(facts::scenarios());

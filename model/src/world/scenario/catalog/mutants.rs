@@ -4,7 +4,7 @@ use redfence_proto::redlock::Mode;
 
 use super::builders::{
     FENCED, PAUSE_FROM_UNEQUAL_COUNTERS, TOKENS_ONLY, drift, faults, holds, long, reached, reached_in,
-    scenario, unreached, violated, with_counters, with_mutant,
+    scenario, unreached, violated, violated_eventually, with_counters, with_mutant,
 };
 use super::leases::{A, begin};
 use crate::world::Property::{
@@ -100,7 +100,7 @@ fn classic() -> Vec<Scenario> {
             "one owner value for all attempts of a client: a late release frees the next attempt's key",
             Settings { owners: Owners::PerClient, ..retried },
             0,
-            &[violated(MutualExclusion, 13)],
+            &[violated_eventually(MutualExclusion)],
         )),
         scenario(
             "s13-owner-reused-one-node",

@@ -1,6 +1,6 @@
 //! Variants of the token protocol, with no clock at all.
 
-use super::builders::{REDUCED, faults, holds, long, open, reached, scenario, violated, with_counters};
+use super::builders::{REDUCED, faults, holds, long, reached, scenario, violated, with_counters};
 use crate::world::Property::{AllWin, Confirm, SecondWin, TakeoverOrder, TokenOrder};
 use crate::world::scenario::Scenario;
 use crate::world::{Faults, Hint, Owners, Rejoin, Settings, UNLIMITED};
@@ -15,9 +15,6 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 }
 
 fn counters_and_nodes() -> Vec<Scenario> {
-    let three_clients = Settings { clients: 3, ..NO_HINT };
-    let five_nodes = Settings { nodes: 5, ..NO_HINT };
-    let two_attempts = Settings { attempts: 2, ..NO_HINT };
     let safe = |name, states, shows, settings| {
         scenario(
             name,
@@ -39,39 +36,6 @@ fn counters_and_nodes() -> Vec<Scenario> {
             533_971,
             "the same from counters 3,1,0",
             with_counters(REDUCED, DISTINCT_COUNTERS),
-        )),
-        open(safe("v2-three-clients", 0, "three clients", three_clients)),
-        open(safe(
-            "v2-three-clients-apart",
-            0,
-            "three clients from counters 2,0,0",
-            with_counters(three_clients, UNEQUAL_COUNTERS),
-        )),
-        open(safe(
-            "v2-three-clients-all-apart",
-            0,
-            "three clients from counters 3,1,0",
-            with_counters(three_clients, DISTINCT_COUNTERS),
-        )),
-        open(safe("v2-two-attempts", 0, "two clients, two attempts each, run to completion", two_attempts)),
-        open(safe(
-            "v2-two-attempts-apart",
-            0,
-            "the same from counters 2,0,0",
-            with_counters(two_attempts, UNEQUAL_COUNTERS),
-        )),
-        open(safe("v2-five-nodes", 0, "five nodes", five_nodes)),
-        open(safe(
-            "v2-five-nodes-apart",
-            0,
-            "five nodes from counters 2,0,0,0,0",
-            with_counters(five_nodes, UNEQUAL_COUNTERS),
-        )),
-        open(safe(
-            "v2-five-nodes-all-apart",
-            0,
-            "five nodes from counters 3,1,0,0,0",
-            with_counters(five_nodes, DISTINCT_COUNTERS),
         )),
         long(safe(
             "v2-four-nodes",
@@ -104,13 +68,6 @@ fn hints_and_repeats() -> Vec<Scenario> {
             353_721,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         ),
-        open(scenario(
-            "v2-repeated-requests-apart",
-            "two duplicates, with differing counters",
-            faults(with_counters(NO_HINT, UNEQUAL_COUNTERS), Faults { repeat: 2, ..NONE }),
-            0,
-            &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
-        )),
         long(scenario(
             "v2-lossy-numbers-apart",
             "any number of losses and late arrivals, with differing counters",
@@ -166,6 +123,20 @@ fn lost_data() -> Vec<Scenario> {
             Settings { rejoin: Rejoin::AsIfNew, ..faults(with_counters(NO_HINT, UNEQUAL_COUNTERS), wipe) },
             0,
             &[violated(TokenOrder, 11)],
+        ),
+        scenario(
+            "v4c-reset-above-counters",
+            "a wiped node resumes above every earlier counter, as from a clock that is ahead of them",
+            Settings { rejoin: Rejoin::AboveCounters, ..faults(NO_HINT, wipe) },
+            454_479,
+            &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
+        ),
+        scenario(
+            "v4c-reset-above-tokens",
+            "a wiped node resumes above every issued token only: tokens repeat",
+            Settings { rejoin: Rejoin::AboveTokens, ..faults(NO_HINT, wipe) },
+            0,
+            &[violated(TokenOrder, 9)],
         ),
         scenario(
             "v4b-empty-node-never-votes",

@@ -5,6 +5,7 @@ use redfence_model::world::question::{self, Answer};
 
 use super::super::run::RunStatus;
 use super::super::selection::format_path;
+use super::prose;
 use crate::json::CheckedScenario;
 use crate::question::{SMALLER_SEARCH, initial_counters, method};
 
@@ -15,6 +16,7 @@ pub(super) fn section(status: &RunStatus) -> Markup {
         ("states_per_second", "per second", status.states_per_second.to_string()),
         ("depth", "steps deep", status.depth.to_string()),
         ("frontier", "states waiting", status.frontier.to_string()),
+        ("random_runs", "random runs", status.random_runs.to_string()),
         ("seconds", "seconds", format!("{:.1}", status.seconds)),
     ];
     html! {
@@ -69,7 +71,7 @@ fn verdicts(answer: &Answer) -> Markup {
                 tr { th scope="row" { (property) } td { "does not apply, because " (reason) } }
             }
         } }
-        @for warning in &answer.warnings { p class="warning" { "Warning: " (warning) "." } }
+        @for warning in &answer.warnings { p class="warning" { "Warning: " (prose(warning)) "." } }
         @if !answer.is_decided() { p { (SMALLER_SEARCH) } }
         p {
             (method(answer))

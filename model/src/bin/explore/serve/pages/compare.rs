@@ -78,12 +78,14 @@ fn load_trace(paths: &ShortestPaths, trace_id: &str) -> Result<SelectedTrace, Pa
     SelectedTrace::shortest(paths, name, selector, DOWNLOAD_TIMEOUT)
 }
 
-/// The first step whose action or outcome differs. Counter and token values are ignored.
+/// The first step whose action or outcome differs, such as a node's grant. Counter and token values are ignored.
 fn first_difference(left: &SelectedTrace, right: &SelectedTrace) -> Option<usize> {
     let max = left.len().max(right.len());
     let action_and_events = |selected: &SelectedTrace, index: usize| {
         let step = selected.trace.steps.get(index)?;
-        Some((step.does.clone(), step.marks.iter().map(|mark| mark.kind).collect::<Vec<_>>()))
+        let events: Vec<_> = step.marks.iter().map(|mark| mark.kind).collect();
+        let keys: Vec<_> = step.after.nodes.iter().map(|node| node.key.is_some()).collect();
+        Some((step.does.clone(), events, keys))
     };
     (0..max)
         .find(|&index| action_and_events(left, index) != action_and_events(right, index))

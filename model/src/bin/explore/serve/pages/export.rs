@@ -37,7 +37,7 @@ pub(in super::super) fn response(selected: &SelectedTrace, export: Export) -> Re
 /// Renders the trace as a self-contained HTML file.
 fn standalone_html(selected: &SelectedTrace) -> String {
     let trace = &selected.trace;
-    let title = format!("{}: {}", trace.scenario, trace.shows);
+    let title = redfence_model::explorer::draw::default_title(trace);
     let body = html! {
         div class="stage" {
             h1 class="small" { (title) }

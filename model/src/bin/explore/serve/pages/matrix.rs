@@ -33,7 +33,7 @@ const SECTIONS: [(&str, &[&str]); 7] = [
 
 /// Renders the table, marking the verdicts that this process has checked.
 pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup {
-    let all = scenario::all();
+    let all = scenario::everything();
     served_page(
         "Scenarios",
         "/scenarios",
@@ -45,7 +45,6 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
             }
             nav class="parts" aria-label="Parts of this page" {
                 a href="#debate" { "The debate" }
-                a href="#open" { "Not searched exhaustively" }
                 @for (index, (title, _)) in SECTIONS.iter().enumerate() {
                     a href=(format!("#part-{index}")) { (title) }
                 }
@@ -54,7 +53,6 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
                 (part(index, title, &rows(&all, prefixes), found))
                 @if index == 0 { (debate()) }
             }
-            (open_scenarios())
         },
     )
 }
@@ -149,7 +147,15 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
         Some(steps) => format!("{} in {steps}", verdict.name()),
         None => verdict.name().to_owned(),
     };
-    let is_met = found.map(|outcome| outcome.unmet().all(|unmet| *unmet != Finding::from(*expect)));
+    // A search that was cut short neither confirms nor contradicts the record.
+    let is_decided = |outcome: &&Outcome| {
+        outcome
+            .found
+            .iter()
+            .any(|found| found.property == property.as_str() && found.verdict != Verdict::Unknown)
+    };
+    let is_met =
+        found.filter(is_decided).map(|outcome| outcome.unmet().all(|unmet| *unmet != Finding::from(*expect)));
     let checked = html! { @match is_met {
         Some(true) => span title="found as expected in this session" { " \u{2713}" },
         Some(false) => span title="not found as expected in this session" { " !" },
@@ -165,24 +171,6 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
             span class=(class) { (text) (checked) }
         }
     }
-}
-
-/// Lists the scenarios that are too large to search exhaustively.
-fn open_scenarios() -> Markup {
-    let open_scenarios: Vec<Scenario> =
-        scenario::everything().into_iter().filter(|scenario| scenario.size == Size::Open).collect();
-    html! { @if !open_scenarios.is_empty() {
-        section {
-            h2 id="open" { "Not searched exhaustively" }
-            p {
-                "These have no verdict: their searches are too long. They can be stepped through, and searched until cancelled."
-            }
-            ul { @for scenario in &open_scenarios {
-                li id=(scenario.name) { a href=(format!("/path/{}", scenario.name)) { (scenario.name) } ": " (scenario.shows)
-                    " (" a href=(format!("/run?scenario={}", scenario.name)) { "search" } ")" }
-            } }
-        }
-    } }
 }
 
 fn debate() -> Markup {
@@ -247,7 +235,7 @@ mod tests {
 
     #[test]
     fn every_scenario_is_in_exactly_one_section() {
-        let all = scenario::all();
+        let all = scenario::everything();
         let mut shown: Vec<&str> = SECTIONS
             .iter()
             .flat_map(|(_, prefixes)| rows(&all, prefixes))

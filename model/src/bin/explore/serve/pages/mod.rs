@@ -20,6 +20,15 @@ pub(super) const STYLE: &str = concat!(include_str!("../style.css"), include_str
 /// The stepper's script.
 pub(super) const STEPPER_SCRIPT: &str = include_str!("../stepper.js");
 
+/// A message of the command line, with its backticks as code.
+pub(super) fn prose(text: &str) -> Markup {
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
 /// A document; `assets` are its style and scripts, and `links` its navigation, if any.
 fn document(title: &str, assets: &Markup, links: Option<Markup>, main: &Markup) -> Markup {
     html! {

@@ -6,11 +6,8 @@ use maud::{Markup, html};
 use redfence_model::world::question::{self, Setting, Values};
 use redfence_model::world::scenario::{self, Scenario, Size};
 
-use super::super::run::RunStatus;
-use super::{answer, served_page};
-
-/// The question that the form shows at first. Its search is complete within seconds.
-pub(in super::super) const EXAMPLE: &str = "custom~protocol=classic~pause=1";
+use super::super::run::{RunStatus, STATE_LIMITS, TIME_LIMITS};
+use super::{answer, prose, served_page};
 
 /// A form that was not accepted, to be shown again as it was sent.
 pub(in super::super) struct Refused<'a> {
@@ -18,18 +15,27 @@ pub(in super::super) struct Refused<'a> {
     pub(in super::super) form: &'a HashMap<String, String>,
 }
 
-/// Renders the status of the latest search, if it concerns `chosen` or is still running, and the form.
-pub(in super::super) fn page(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Markup {
+/// Renders the status of the latest search of `chosen`, or else of one that is running, and the form.
+pub(in super::super) fn page(
+    status: &RunStatus,
+    of_chosen: Option<&RunStatus>,
+    chosen: &Scenario,
+    refused: Option<&Refused<'_>>,
+) -> Markup {
+    let shown = of_chosen.or(status.running.then_some(status));
     served_page(
         "Your question",
         "/run",
         &html! {
             h1 { "Ask the model your own question" }
-            @if let Some(refused) = refused { p class="warning" role="alert" { "Not checked: " (refused.reason) "." } }
-            @if status.running || (status.scenario == Some(chosen.name) && refused.is_none()) { (answer::section(status)) }
+            @if let Some(refused) = refused { p class="warning" role="alert" { "Not checked: " (prose(refused.reason)) "." } }
+            @if let Some(shown) = shown { (answer::section(shown)) }
+            @if status.running && shown.is_some_and(|shown| !shown.running) {
+                p { a href="/run" { "Another search" } " is running." }
+            }
             @if status.running { noscript { meta http-equiv="refresh" content="2"; } }
             p class="lead" {
-                "The checker runs the shipped lock through every order of steps and faults within these bounds. It looks "
+                "stateright runs the shipped lock through every order of steps and faults within these bounds. It looks "
                 "for two holders at once, for tokens out of order, and for a lost update. Each further node, client or "
                 "fault makes the search many times larger."
             }
@@ -43,8 +49,13 @@ fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) ->
     let is_fault = |setting: &Setting| matches!(setting, Setting::Fault(_));
     let (faults, lock): (Vec<_>, Vec<_>) = Setting::COMMON.into_iter().partition(is_fault);
     let others: Vec<_> = Setting::all().filter(|setting| !Setting::COMMON.contains(setting)).collect();
+    let usual = question::find(question::CUSTOM).map(|custom| custom.settings).unwrap_or(chosen.settings);
     let is_in_use =
-        |setting: &Setting| is_fault(setting) && setting.get(&chosen.settings).as_deref() != Some("0");
+        |setting: &Setting| refused.is_some() || setting.get(&chosen.settings) != setting.get(&usual);
+    let limit = |name: &str, last: u64| {
+        let sent = refused.and_then(|refused| refused.form.get(name));
+        sent.cloned().unwrap_or(last.to_string())
+    };
     html! {
         form method="post" action="/run" class="question" {
             input type="hidden" name="scenario" value=(question::base_name(chosen.name));
@@ -62,8 +73,8 @@ fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) ->
             }
             p class="run" {
                 button type="submit" class="primary" disabled[status.running] { "Check" }
-                label { "stop after about " input type="number" name="states" min="1" max="50000000" value="50000000"; " states" }
-                label { "or " input type="number" name="seconds" min="1" max="3600" value=(status.most_seconds); " seconds" }
+                label { "stop after about " input type="number" name="states" min="1" max=(STATE_LIMITS.1) value=(limit("states", status.most_states)); " states" }
+                label { "or " input type="number" name="seconds" min="1" max=(TIME_LIMITS.1) value=(limit("seconds", status.most_seconds)); " seconds" }
             }
             p class="keys" { "One search runs at a time. It also ends 30 seconds after this page is closed." }
         }
@@ -83,6 +94,7 @@ fn fields(settings: &[Setting], chosen: &Scenario, refused: Option<&Refused<'_>>
                         @let max = value.parse().map_or(max, |recorded| max.max(recorded));
                         input type="number" name=(setting.name()) min=(min) max=(max) value=(value);
                     }
+                    Values::OfEachNode(_) => { input type="text" name=(setting.name()) size="9" value=(value); }
                     Values::Words(words) => select name=(setting.name()) {
                         @for word in words { option selected[word == value] { (word) } }
                     },
@@ -103,11 +115,7 @@ fn starting_points(current: &str) -> Markup {
                 @for scenario in scenario::everything() {
                     option value=(scenario.name) selected[current == scenario.name] {
                         (scenario.name)
-                        @match scenario.size {
-                            Size::Quick => {}
-                            Size::Full => " (long)",
-                            Size::Open => " (no search has completed)",
-                        }
+                        @if scenario.size == Size::Full { " (long)" }
                     }
                 }
             }

@@ -38,7 +38,7 @@ pub(in super::super) fn page(
     let link = |step: usize| selected.url_at(step);
     let pane =
         Pane { trace, heading: None, notes: (0..=last).map(|at| property_badges(selected, at)).collect() };
-    let title = format!("{} step {at}", selected.scenario.name);
+    let title = format!("{} step {at}", subject(&selected.scenario));
     Ok(served_page(
         &title,
         "",
@@ -63,12 +63,17 @@ pub(in super::super) fn page(
     ))
 }
 
+/// A question in words, or the name of a recorded scenario.
+fn subject(scenario: &scenario::Scenario) -> &'static str {
+    if question::is_question(scenario.name) { scenario.shows } else { scenario.name }
+}
+
 fn heading(selected: &SelectedTrace) -> Markup {
     let name = selected.scenario.name;
     html! {
         @match selected.source {
             PathSource::Shortest(property) => {
-                (name) (if selected.is_shortest { ": shortest trace to " } else { ": a trace to " }) em { (property.name()) }
+                (subject(&selected.scenario).trim_end_matches('?')) (if selected.is_shortest { ": shortest trace to " } else { ": a trace to " }) em { (property.name()) }
             }
             PathSource::Chosen(Some(property)) => {
                 (name) ": what if? "
@@ -174,7 +179,7 @@ fn next_steps(selected: &SelectedTrace, at: usize, possible: &[Choice], position
 }
 
 fn links(selected: &SelectedTrace) -> Markup {
-    let all = scenario::all();
+    let all = scenario::everything();
     let name = selected.scenario.name;
     let trace_id = selected.trace_id();
     let compare = |other: &str| format!("/compare?a={trace_id}&b={other}");

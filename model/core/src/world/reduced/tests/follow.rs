@@ -1,177 +1,39 @@
-//! The reduced model follows random runs of the whole model, and fails to if a reduction omits more than it may.
-//!
-//! Equal verdicts would not show that: a reduction can lose runs without losing the last violation.
+//! Takes a random run of the whole model, and searches the reduced model for one with the same observations.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
+use std::ops::Range;
 use std::sync::Arc;
 
-use redfence_proto::redlock::Mode;
-
-use super::leftovers::Leftover;
-use super::state::{ReducedState, Step};
-use super::{Reduced, dead_variables, is_reducible};
+use super::super::leftovers::Leftover;
+use super::super::state::{ReducedState, Step};
+use super::super::{Reduced, dead_variables, is_reducible};
 use crate::check::System;
-use crate::world::{
-    Action, App, Client, Faults, Guard, Hint, Node, Property, Settings, Slot, State, Time, Workload, World,
-};
+use crate::world::{Action, App, Client, Node, Property, Settings, Slot, State, World};
 
 const MAX_STEPS: usize = 200;
 
-const DRIFT: Settings = Settings {
-    time: Time::Timed { ttl: 3, margin: 1, fast: 1, slow: 0 },
-    faults: Faults { pause: 1, partition: 1, ..Faults::NONE },
-    abandon: false,
-    ..Settings::BASIC.plain()
-};
-const UNEQUAL_COUNTERS: Settings = Settings { numbers: [2, 0, 0, 0, 0], ..DRIFT };
-const SMALL_MARGIN: Settings =
-    Settings { time: Time::Timed { ttl: 3, margin: 0, fast: 2, slow: 1 }, ..UNEQUAL_COUNTERS };
-const LOST_KEYS: Settings =
-    Settings { faults: Faults { jump: 1, evict: 1, ..DRIFT.faults }, ..UNEQUAL_COUNTERS };
-const CLIENT_FAULTS: Settings = Settings {
-    faults: Faults { stop: 1, clock_back: 1, crash: 1, delay: 1, ..DRIFT.faults },
-    ..UNEQUAL_COUNTERS
-};
-const ONLY_PAUSE: Settings = Settings { faults: Faults { pause: 2, ..Faults::NONE }, ..DRIFT };
-const NO_PAUSE: Settings =
-    Settings { faults: Faults { partition: 2, ..Faults::NONE }, abandon: true, ..DRIFT };
-const NO_STORE: Settings = Settings { workload: Workload::Nothing, ..LOST_KEYS };
-const CLASSIC: Settings =
-    Settings { mode: Mode::Classic, hint: Hint::None, workload: Workload::Update(Guard::Open), ..LOST_KEYS };
-const FENCED_WRITES: Settings = Settings { workload: Workload::Update(Guard::Writes), ..UNEQUAL_COUNTERS };
-const LOST_KEYS_AND_BAD_CLOCKS: Settings =
-    Settings { faults: Faults { stop: 1, clock_back: 1, ..LOST_KEYS.faults }, ..SMALL_MARGIN };
-const BOTH_DRIFT: Settings = Settings {
-    time: Time::Timed { ttl: 5, margin: 2, fast: 1, slow: 1 },
-    release: false,
-    ..UNEQUAL_COUNTERS
-};
-const ALL_SETTINGS: [Settings; 11] = [
-    DRIFT,
-    ONLY_PAUSE,
-    NO_PAUSE,
-    UNEQUAL_COUNTERS,
-    BOTH_DRIFT,
-    SMALL_MARGIN,
-    LOST_KEYS,
-    CLIENT_FAULTS,
-    NO_STORE,
-    CLASSIC,
-    FENCED_WRITES,
-];
-
-/// The runs on three nodes. Each sabotage is noticed within them.
-const RUNS: u64 = 2_000;
-
-#[test]
-fn the_reduced_model_follows_runs_of_five_nodes_and_three_clients() {
-    for settings in ALL_SETTINGS {
-        assert_follows::<5, 3>(Settings { nodes: 5, clients: 3, ..settings }, 100);
-    }
+/// Counts of runs.
+#[derive(Default, Debug)]
+pub(super) struct Tally {
+    pub(super) followed: u64,
+    /// Followed runs in which two attempts won.
+    pub(super) contended: u64,
+    /// Runs whose search has reached its limit, and shows nothing.
+    pub(super) cut: u64,
 }
 
-#[test]
-fn the_reduced_model_follows_runs_with_every_fault_that_it_accepts() {
-    for settings in ALL_SETTINGS {
-        assert_follows::<3, 2>(settings, RUNS);
-    }
-    // No request is merged with its reply here, so five nodes would take a minute.
-    assert_follows::<3, 2>(LOST_KEYS_AND_BAD_CLOCKS, RUNS);
-}
-
-#[test]
-#[ignore = "long"]
-fn the_reduced_model_follows_many_more_runs() {
-    for settings in ALL_SETTINGS {
-        assert_follows::<3, 2>(settings, 30_000);
-        assert_follows::<5, 3>(Settings { nodes: 5, clients: 3, ..settings }, 3_000);
-    }
-}
-
-#[test]
-fn a_reduction_that_omits_more_misses_a_run() {
-    for (sabotage, settings) in [
-        (Sabotage::ResetNodesEarly, DRIFT),
-        (Sabotage::ResetLateWriter, DRIFT),
-        (Sabotage::OmitPauses, ONLY_PAUSE),
-        (Sabotage::OmitPartitions, NO_PAUSE),
-        (Sabotage::OmitFailures, DRIFT),
-        (Sabotage::ForgetLateGrants, DRIFT),
-        (Sabotage::ForgetLateConfirms, UNEQUAL_COUNTERS),
-        (Sabotage::MergeDespiteKeyLoss, LOST_KEYS),
-        (Sabotage::MergeDespiteShortKey, SMALL_MARGIN),
-    ] {
-        let missed = Simulation::<3, 2>::new(settings, Some(sabotage)).follow_runs(RUNS);
-        assert!(missed.is_err(), "{sabotage:?} went unnoticed");
-    }
-}
-
-/// A search expands one state per fingerprint, which omits the numbering of nodes and clients, and dead sessions.
-#[test]
-fn reduced_states_with_one_fingerprint_have_equivalent_successors() {
-    let mut random = fastrand::Rng::with_seed(0);
-    for settings in ALL_SETTINGS {
-        let settings = Settings { nodes: 5, clients: 3, symmetric: true, ..settings };
-        let reduced = Reduced::<5, 3>(Arc::new(World::new(settings)));
-        let mut first_met = HashMap::new();
-        let mut compared = 0;
-        for _ in 0..300 {
-            let mut next = Some(reduced.start());
-            while let Some(state) = next {
-                let mut steps = Vec::new();
-                reduced.enabled(&state, &mut steps);
-                let successors: BTreeSet<u64> =
-                    steps.iter().map(|step| reduced.step(&state, *step).fingerprint()).collect();
-                let (twin, expected) = first_met
-                    .entry(state.fingerprint())
-                    .or_insert_with(|| (state.clone(), successors.clone()));
-                assert_eq!(successors, *expected, "{state:#?}\nand its twin\n{twin:#?}");
-                compared += usize::from(state != *twin);
-                // Other steps than requests mostly end an attempt, so they are chosen less often.
-                if steps.iter().any(|step| matches!(step, Step::Request { .. })) && random.usize(..4) > 0 {
-                    steps.retain(|step| matches!(step, Step::Request { .. }));
-                }
-                next = random.choice(steps).map(|step| reduced.step(&state, step));
-            }
-        }
-        assert!(compared > 300, "only {compared} states had a twin in {settings:?}");
-    }
-}
-
-#[test]
-fn settings_and_invariants_without_an_argument_are_not_reducible() {
-    let mutants = redfence_proto::mutant::Mutants::named("no-write-back").expect("a mutant");
-    assert!(is_reducible(&DRIFT, Property::TokenOrder));
-    assert!(!is_reducible(&DRIFT, Property::ReleaseSafety));
-    for settings in [
-        Settings { attempts: 2, ..DRIFT },
-        Settings { time: Time::Untimed, ..DRIFT },
-        Settings { node_timeout: 1, ..DRIFT },
-        Settings { hint: Hint::Any(2), ..DRIFT },
-        Settings { mutants, ..DRIFT },
-        Settings { faults: Faults { wipe: 1, ..Faults::NONE }, ..DRIFT },
-        Settings { faults: Faults { restart: 1, ..Faults::NONE }, ..DRIFT },
-        Settings { faults: Faults { loss: 1, ..Faults::NONE }, ..DRIFT },
-        Settings { faults: Faults { extend: 1, ..Faults::NONE }, ..DRIFT },
-    ] {
-        assert!(!is_reducible(&settings, Property::TokenOrder), "{settings:?}");
-    }
-}
-
-fn assert_follows<const N: usize, const C: usize>(settings: Settings, runs: u64) {
-    println!("{runs} runs of {settings:?}");
-    match Simulation::<N, C>::new(settings, None).follow_runs(runs) {
-        Ok(contended) => {
-            assert!(contended > runs / 20, "two clients won in only {contended} runs")
-        }
-        Err(missed) => panic!("{missed}"),
-    }
+/// The end of the search for one run.
+enum Search {
+    Followed,
+    Cut,
+    /// The index of the first observation that the reduced model cannot make.
+    Missed(usize),
 }
 
 /// An error in one reduction.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Sabotage {
+pub(super) enum Sabotage {
     /// Dead variables: the nodes count as dead between two attempts.
     ResetNodesEarly,
     /// Dead variables: a write counts as dead once its lease has ended.
@@ -190,9 +52,13 @@ enum Sabotage {
     MergeDespiteKeyLoss,
     /// Transactions: a reply arrives at once although the key can expire first.
     MergeDespiteShortKey,
+    /// Abstraction: a second attempt has no hint.
+    OmitHints,
+    /// Abstraction: no leftover arrives before a joiner reads a counter.
+    HideLeftoversFromJoiner,
 }
 
-struct Simulation<const N: usize, const C: usize> {
+pub(super) struct Simulation<const N: usize, const C: usize> {
     whole: Arc<World<N, C>>,
     reduced: Reduced<N, C>,
     sabotage: Option<Sabotage>,
@@ -214,24 +80,34 @@ struct Run {
 }
 
 impl<const N: usize, const C: usize> Simulation<N, C> {
-    fn new(settings: Settings, sabotage: Option<Sabotage>) -> Self {
+    pub(super) fn new(settings: Settings, sabotage: Option<Sabotage>) -> Self {
         assert!(is_reducible(&settings, Property::TokenOrder));
         let whole = Arc::new(World::new(settings));
         Self { reduced: Reduced(whole.clone()), whole, sabotage }
     }
 
-    /// Returns the number of runs in which two clients won, or describes the first run that was not followed.
-    fn follow_runs(&self, runs: u64) -> Result<u64, String> {
-        let mut contended = 0;
-        for seed in 0..runs {
+    /// Follows the runs with these seeds, or describes the first that cannot be followed.
+    pub(super) fn follow_runs(
+        &self,
+        seeds: Range<u64>,
+        max_expanded: usize,
+        tally: &mut Tally,
+    ) -> Result<(), String> {
+        for seed in seeds {
             let run = self.random_run(seed);
-            if let Err(missed) = self.follow(&run) {
-                let (observation, steps) = &run.observations[missed];
-                return Err(format!("seed {seed}: {:?}\nleads to {observation}", &run.actions[..*steps]));
+            match self.follow(&run, max_expanded) {
+                Search::Followed => {
+                    tally.followed += 1;
+                    tally.contended += u64::from(run.winners > 1);
+                }
+                Search::Cut => tally.cut += 1,
+                Search::Missed(index) => {
+                    let (observation, steps) = &run.observations[index];
+                    return Err(format!("seed {seed}: {:?}\nleads to {observation}", &run.actions[..*steps]));
+                }
             }
-            contended += u64::from(run.winners > 1);
         }
-        Ok(contended)
+        Ok(())
     }
 
     fn random_run(&self, seed: u64) -> Run {
@@ -265,6 +141,7 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
             let draws = match action {
                 Action::Execute { .. } | Action::Deliver { .. } => 1,
                 Action::Read(_) | Action::Check(_) | Action::Write(_) => 1,
+                Action::Joiner(..) | Action::Extend(_) => 1,
                 Action::Begin { .. } => odds.begin,
                 _ => odds.other,
             };
@@ -274,14 +151,18 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
         }
     }
 
-    /// Searches for a run of the reduced model that makes the same observations, each after no more steps. The error
-    /// is the index of the first observation that no such run makes.
-    fn follow(&self, run: &Run) -> Result<(), usize> {
+    /// Searches for a run of the reduced model that makes the same observations, each after no more steps.
+    fn follow(&self, run: &Run, max_expanded: usize) -> Search {
         // For each observation, the states that make it, with their steps. The furthest are expanded first.
         let mut pending = vec![VecDeque::from([(self.reduced.start(), 0)])];
         let mut fewest_steps = HashMap::new();
-        while pending.len() < run.observations.len() {
-            let index = pending.iter().rposition(|states| !states.is_empty()).ok_or(pending.len())?;
+        for _ in 0..max_expanded {
+            if pending.len() == run.observations.len() {
+                return Search::Followed;
+            }
+            let Some(index) = pending.iter().rposition(|states| !states.is_empty()) else {
+                return Search::Missed(pending.len());
+            };
             let (state, steps) = pending[index].pop_front().expect("the queue is not empty");
             let max_steps = run.observations[index + 1].1;
             if steps == max_steps {
@@ -300,10 +181,10 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
                 }
             }
         }
-        Ok(())
+        Search::Cut
     }
 
-    /// The reduced model may postpone or omit the actions of `run`, and add only the failure of an attempt.
+    /// The reduced model may postpone or omit the actions of `run`, change a hint, and add only obstructions.
     fn successors(&self, state: &ReducedState<N, C>, run: &[Action]) -> Vec<ReducedState<N, C>> {
         let mut steps = Vec::new();
         self.reduced.enabled(state, &mut steps);
@@ -312,20 +193,45 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
                 run.contains(&Action::Execute { client, node, early })
                     && key_loss.is_none_or(|fault| run.contains(&fault))
             }
-            Step::Other(action) => matches!(action, Action::Abandon(_)) || run.contains(&action),
+            Step::Other(Action::Begin { client, slow, .. }) => run.iter().any(
+                |it| matches!(*it, Action::Begin { client: c, slow: s, .. } if (c, s) == (client, slow)),
+            ),
+            Step::Other(Action::Abandon(_) | Action::Refuse { .. }) => true,
+            Step::Other(Action::Release(client)) if run.contains(&Action::Extend(client)) => true,
+            Step::Other(action) | Step::AfterLeftovers { action, .. } => run.contains(&action),
         });
         steps.retain(|step| match self.sabotage {
             Some(Sabotage::OmitPauses) => !matches!(step, Step::Other(Action::Pause(_))),
             Some(Sabotage::OmitPartitions) => !matches!(step, Step::Other(Action::Isolate(_))),
             Some(Sabotage::OmitFailures) => !matches!(step, Step::Other(Action::Abandon(_))),
             Some(Sabotage::MergeDespiteKeyLoss) => !matches!(step, Step::Request { key_loss: Some(_), .. }),
+            Some(Sabotage::OmitHints) => !matches!(step, Step::Other(Action::Begin { hint: 1.., .. })),
+            Some(Sabotage::HideLeftoversFromJoiner) => !matches!(
+                step,
+                Step::AfterLeftovers { node, receiver, .. } if receiver.node != state.whole.nodes[usize::from(*node)]
+            ),
             _ => true,
         });
-        steps.into_iter().map(|step| self.damage(step, self.reduced.step(state, step))).collect()
+        let after = |step: Step| {
+            let mut all = vec![self.damage(step, self.reduced.step(state, step))];
+            // A restart can be the last refusal of several attempts. The reduced model lets each fail afterwards.
+            if matches!(step, Step::AfterLeftovers { action: Action::Restart(_), .. }) {
+                for client in (0u8..).take(C) {
+                    let waiting =
+                        all.iter().filter(|it| it.whole.clients[usize::from(client)].app == App::Waiting);
+                    let failed: Vec<_> = waiting
+                        .map(|it| self.reduced.step(it, Step::Other(Action::Abandon(client))))
+                        .collect();
+                    all.extend(failed);
+                }
+            }
+            all
+        };
+        steps.into_iter().flat_map(after).collect()
     }
 
     /// Applies the sabotage to the state after a step.
-    fn damage(&self, step: Step<C>, mut state: ReducedState<N, C>) -> ReducedState<N, C> {
+    fn damage(&self, step: Step, mut state: ReducedState<N, C>) -> ReducedState<N, C> {
         let Some(sabotage) = self.sabotage else { return state };
         let whole = &mut state.whole;
         let leftovers = state.leftovers.iter_mut().flat_map(|leftovers| &mut leftovers.0);
@@ -353,7 +259,9 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
             }
             _ => {}
         }
-        state.whole.digest_with(None, dead_variables::needs_only_lease);
+        state
+            .whole
+            .digest_with(None, |client| dead_variables::needs_only_lease(self.whole.settings(), client));
         state
     }
 
