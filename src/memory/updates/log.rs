@@ -1,11 +1,11 @@
 //! The log events and retry metrics of an update.
 
 use super::warnings::WarningCause;
-use super::{SharedMemory, Strategy, UpdateError, Updated};
+use super::{SharedMemory, Strategy, UpdateError};
 use crate::memory::store::fault::with_causes;
 use crate::memory::{Fence, StoreError};
 use crate::proto::FencingToken;
-use redfence_proto::memory::update::Retry;
+use redfence_proto::memory::update::{Retry, Update};
 
 /// The numbers of update restarts and of request resends from which each is also logged above level `debug`.
 const RESTART_LOG_THRESHOLD: u32 = 8;
@@ -18,8 +18,11 @@ pub(super) struct UpdateLog<'a> {
 }
 
 impl UpdateLog<'_> {
-    pub(super) fn restarting(&self, tries: u32, reason: Retry, so_far: Updated) {
-        let (store, key, Updated { conflicts, fenced, .. }) = (self.memory.store.name(), self.key, so_far);
+    pub(super) fn restarting(&self, tries: u32, reason: Retry, machine: &Update) {
+        let store = self.memory.store.name();
+        let key = self.key;
+        let conflicts = machine.conflicts();
+        let fenced = machine.leases_lost();
         let lost = reason == Retry::Lease;
         let why = if lost { "the lease ended" } else { "a concurrent write conflicted" };
         tracing::debug!(store, key, conflicts, fenced, why, "restarting the update");

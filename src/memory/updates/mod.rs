@@ -13,6 +13,7 @@ pub(super) mod priority;
 mod queues;
 pub(super) mod receipt;
 mod resend_budget;
+mod steps;
 mod strategy;
 mod update;
 mod update_all;

@@ -1,4 +1,4 @@
-//! Performs the I/O of an update of several keys. The [`Update`] machine decides each step, as for one key.
+//! An update of several keys: its reads, its priorities and its fallback. [`Steps`] has the rest.
 //!
 //! The version that the machine sees is the [joint version](joint_version) of the keys.
 
@@ -7,31 +7,23 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redfence_proto::memory::fallback::MAX_PRIORITY_WAIT;
-use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update, joint_version};
+use redfence_proto::memory::update::{Event, Outcome, Retry, Step, joint_version};
 use tracing::Instrument;
 
 use super::fallback::{Acquisition, KeyLocks};
 use super::priorities::{OwnPriorities, Wait};
 use crate::memory::store::entry::map_value;
 use crate::memory::store::error::{invalid, unsupported};
-use crate::memory::updates::{ResendBudget, Revision, SharedMemory, Strategy, UpdateError};
-use crate::memory::{
-    Action, Fence, Idempotency, KeyedWrite, Operation, Priority, Put, REMEMBERED, Read, StoreError,
-};
-use crate::proto::Timestamp;
-use crate::spans;
-
-/// The strategy under which these updates appear in metrics and traces.
-const STRATEGY: &str = Strategy::Optimistic.name();
+use crate::memory::updates::steps::{self, Steps};
+use crate::memory::updates::{Revision, SharedMemory, Strategy, UpdateError};
+use crate::memory::{Action, Fence, Idempotency, KeyedWrite, Priority, Put, Read, StoreError};
 
 pub(super) struct KeysDriver<'a> {
     memory: &'a SharedMemory,
-    /// Sorted, and not empty. The first names the update in logs, and locates its receipt.
+    /// Sorted, and not empty.
     keys: Vec<&'a str>,
     fence: Option<&'a Fence>,
-    idempotency: Option<Idempotency>,
-    operation_id: Operation,
-    machine: Update,
+    steps: Steps<'a>,
     /// The input of the update's function. `revisions` is its output.
     view: View,
     revisions: BTreeMap<String, Revision>,
@@ -39,9 +31,6 @@ pub(super) struct KeysDriver<'a> {
     priorities: Vec<Priority>,
     own_priorities: OwnPriorities<'a>,
     locks: KeyLocks<'a>,
-    write: CurrentWrite,
-    resend_budget: ResendBudget,
-    last_error: Option<UpdateError>,
 }
 
 /// What one read of each key has returned.
@@ -58,13 +47,6 @@ enum Reads {
     Unfenced,
 }
 
-#[derive(Default)]
-struct CurrentWrite {
-    first_sent_at: Option<Timestamp>,
-    yielding_since: Option<Timestamp>,
-    was_unanswered: bool,
-}
-
 impl<'a> KeysDriver<'a> {
     pub(super) fn new(
         memory: &'a SharedMemory,
@@ -73,37 +55,26 @@ impl<'a> KeysDriver<'a> {
         idempotency: Option<Idempotency>,
     ) -> Result<Self, StoreError> {
         let store = &*memory.store;
-        if keys.is_empty() {
+        let Some(first) = keys.first() else {
             return Err(invalid("an update needs at least one key"));
-        }
+        };
         if !store.capabilities().transactions {
             return Err(unsupported(
                 store.name(),
                 "an update of several keys needs a store with transactions",
             ));
         }
-        let bounds = Bounds {
-            attempts: memory.limits.max_attempts,
-            resends: memory.limits.resends,
-            lock_after: None,
-            window: REMEMBERED as u64,
-        };
         let yielding = keys.iter().filter(|_| fence.is_none());
         Ok(Self {
             memory,
             keys: keys.iter().map(String::as_str).collect(),
             fence,
-            idempotency,
-            operation_id: idempotency.map_or_else(|| memory.new_operation(), |name| name.operation_id()),
-            machine: Update::new(bounds),
+            steps: Steps::new(memory, first, Strategy::Optimistic, steps::machine(memory, None), idempotency),
             view: View::default(),
             revisions: BTreeMap::new(),
             priorities: yielding.filter_map(|key| Priority::of(store, key)).collect(),
             own_priorities: OwnPriorities::new(memory, keys.iter().map(String::as_str).collect()),
             locks: KeyLocks::new(memory, keys.iter().map(String::as_str).collect(), fence),
-            write: CurrentWrite::default(),
-            resend_budget: ResendBudget::new(store),
-            last_error: None,
         })
     }
 
@@ -116,34 +87,32 @@ impl<'a> KeysDriver<'a> {
         R: Into<Revision>,
         F: Future<Output = Result<BTreeMap<String, R>, E>>,
     {
-        let store = self.memory.store.name();
-        let span = spans::update(store, self.keys[0], STRATEGY);
+        let span = self.steps.span();
         let steps = async {
             let mut failure = None;
             loop {
-                let conflicts = self.machine.conflicts();
+                let conflicts = self.steps.machine.conflicts();
                 if let Some(outcome) = self.advance().await {
-                    self.conclude(outcome).map_err(UpdateError::with_work_error_type)?;
+                    self.steps.conclude(outcome).map_err(UpdateError::with_work_error_type)?;
                     // After a conflict, the success is that of another call with the same idempotency key.
-                    return failure.filter(|_| self.machine.conflicts() == conflicts).map_or(Ok(()), Err);
+                    return failure
+                        .filter(|_| self.steps.machine.conflicts() == conflicts)
+                        .map_or(Ok(()), Err);
                 }
                 let values = std::mem::take(&mut self.view.values);
                 let limit = self.own_priorities.next_limit();
                 let working = self.own_priorities.during(async { work(values).await });
                 let computed = self.locks.during(limit, working).await;
                 self.revisions.clear();
-                self.write = CurrentWrite::default();
+                self.steps.begin_write();
                 failure = computed.map_err(UpdateError::Work).and_then(|new| Ok(self.accept(new)?)).err();
                 // A failure too may come from a mixed view, which the write step detects.
-                self.machine.handle(Event::Computed);
+                self.steps.machine.handle(Event::Computed);
             }
         };
         let updated = steps.instrument(span.clone()).await;
-        let outcome = updated.as_ref().map_or_else(UpdateError::kind, |()| "updated");
-        span.record("memory.conflicts", self.machine.conflicts());
-        spans::end(&span, outcome);
-        metered!(updated(store, STRATEGY, outcome));
-        updated.map(|()| self.machine.conflicts())
+        self.steps.end_span(&span, &updated);
+        updated.map(|()| self.steps.machine.conflicts())
     }
 
     fn accept(&mut self, new: BTreeMap<String, impl Into<Revision>>) -> Result<(), StoreError> {
@@ -160,7 +129,7 @@ impl<'a> KeysDriver<'a> {
         Box::pin(async move {
             loop {
                 let sent_at = self.memory.clock.now();
-                let step = self.machine.step();
+                let step = self.steps.machine.step();
                 let result = match step {
                     Step::Done(outcome) => {
                         self.own_priorities.give_up().await;
@@ -169,20 +138,15 @@ impl<'a> KeysDriver<'a> {
                     Step::Compute => return None,
                     _ => self.perform(step).await,
                 };
-                if result.as_ref().is_ok_and(|event| *event != Event::Ready) {
-                    self.resend_budget = ResendBudget::new(&*self.memory.store);
+                if let Err(error) = &result
+                    && refuses_lease(step, error)
+                {
+                    self.locks.note_refusal(error);
                 }
-                let event = result.unwrap_or_else(|error| self.on_error(error, sent_at));
-                if let Some(sent_at) = self.write.first_sent_at {
-                    self.machine.note_write_age(self.memory.clock.now().since(sent_at));
-                }
-                let conflicts = self.machine.conflicts();
-                self.machine.handle(event);
+                let event = self.steps.event(result, sent_at);
+                self.steps.handle(event);
                 if matches!(step, Step::Pause { reason: Retry::Conflict, .. }) && self.locks.are_held() {
-                    self.machine.note_fallback();
-                }
-                if self.machine.conflicts() > conflicts {
-                    metered!(conflicted(self.memory.store.name(), STRATEGY));
+                    self.steps.machine.note_fallback();
                 }
             }
         })
@@ -197,8 +161,7 @@ impl<'a> KeysDriver<'a> {
             // The lease is the caller's, so the update cannot go on under another.
             Step::Pause { reason: Retry::Lease, .. } => Ok(Event::Failed),
             Step::Pause { reason, count } => {
-                let pause = self.memory.limits.backoff.delay(count - 1, self.memory.random_fraction());
-                self.memory.clock.sleep(pause).await;
+                self.steps.pause(reason, count).await;
                 match reason {
                     Retry::Conflict => self.wait_for_keys().await,
                     // Classic locks give the write no lease, so it waits for reservations.
@@ -241,12 +204,10 @@ impl<'a> KeysDriver<'a> {
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
         let view = self.read_each(Reads::OfAttempt).await;
-        // Look for an earlier write after the reads, so that the function never sees its own result. That write may
-        // have been applied before the lease or the claim ended.
+        // An earlier write may have been applied before the lease or the claim ended.
         if let Ok(_) | Err(UpdateError::Fenced { .. } | UpdateError::Store(StoreError::StaleClaim { .. })) =
             view
-            && let Some(idempotency) = self.idempotency
-            && let Some(earlier) = idempotency.recall(&*self.memory.store, self.keys[0]).await?
+            && let Some(earlier) = self.steps.earlier_write().await?
         {
             return self.on_write_reply(0, earlier).await;
         }
@@ -299,8 +260,6 @@ impl<'a> KeysDriver<'a> {
     }
 
     async fn commit(&mut self) -> Result<Event, UpdateError> {
-        self.write.first_sent_at.get_or_insert_with(|| self.memory.clock.now());
-        let store = &*self.memory.store;
         let fence = self.locks.fence();
         let mut puts = Vec::new();
         for (&key, &version) in self.keys.iter().zip(&self.view.versions) {
@@ -310,13 +269,7 @@ impl<'a> KeysDriver<'a> {
         if !self.own_priorities.are_held() && !self.locks.are_held() {
             puts.extend(self.priorities.iter().map(Priority::check));
         }
-        let (index, written) = match self.idempotency {
-            Some(idempotency) => idempotency.commit_all(store, puts[0], &puts[1..]).await?,
-            None => {
-                let committed = store.commit(&puts, self.operation_id).await?;
-                (committed.refusing_put(puts.len()).saturating_sub(1), KeyedWrite::of(committed))
-            }
-        };
+        let (index, written) = self.steps.commit(&puts, 0).await?;
         if let KeyedWrite::Applied { .. } = written {
             for (index, put) in puts.iter().enumerate() {
                 if put.action != Action::Check {
@@ -329,70 +282,31 @@ impl<'a> KeysDriver<'a> {
         }
         // A priority only delays a write. It is the update's own if the reply to its taking was lost.
         let is_own = matches!(written, KeyedWrite::Conflict { value: Some(name), .. } if self.own_priorities.is_named(&name));
-        if is_own || self.has_yielded_too_long() {
+        if is_own || self.steps.has_yielded_too_long() {
             self.priorities.clear();
-            self.write.yielding_since = None;
+            self.steps.stop_yielding();
         }
         Ok(Event::Reserved)
     }
 
     async fn on_write_reply(&mut self, index: usize, written: KeyedWrite) -> Result<Event, UpdateError> {
         match written {
-            KeyedWrite::Applied { version } => Ok(Event::Applied(version)),
             // The machine needs the joint version only to resolve a write in doubt.
-            KeyedWrite::Conflict { .. } if self.write.was_unanswered => self.current_version().await,
-            KeyedWrite::Conflict { version, .. } => Ok(Event::Version(version)),
+            KeyedWrite::Conflict { .. } if self.steps.was_write_unanswered() => self.current_version().await,
             KeyedWrite::Fenced { seen } => {
                 Err(UpdateError::Fenced { key: self.keys[index].to_owned(), seen })
             }
-            KeyedWrite::Reused | KeyedWrite::Cancelled => Err(UpdateError::KeyReused),
-            KeyedWrite::Reserved if self.has_yielded_too_long() => Err(UpdateError::Reserved),
-            KeyedWrite::Reserved => Ok(Event::Reserved),
+            _ => self.steps.on_write_reply(&written),
         }
     }
+}
 
-    /// Counts from the first call for the current write.
-    fn has_yielded_too_long(&mut self) -> bool {
-        let now = self.memory.clock.now();
-        now.since(*self.write.yielding_since.get_or_insert(now)) >= self.memory.limits.lock_timeout
-    }
-
-    fn on_error(&mut self, error: UpdateError, sent_at: Timestamp) -> Event {
-        let event = match &error {
-            UpdateError::Fenced { seen, .. } => Event::Fenced(*seen),
-            UpdateError::Store(StoreError::Unknown { .. }) => Event::Unanswered,
-            UpdateError::Store(error) if error.is_retryable() => Event::Unavailable,
-            _ => Event::Failed,
-        };
-        let is_stale_claim = matches!(error, UpdateError::Store(StoreError::StaleClaim { .. }));
-        let is_refused_read = event == Event::Failed && self.machine.step() == Step::Read && !is_stale_claim;
-        if is_refused_read || matches!(event, Event::Fenced(_)) {
-            self.locks.note_refusal(&error);
-        }
-        // A rejected token stays the cause of the failure, whatever happens to the reads that follow it.
-        if self.machine.step() != Step::Verify {
-            self.last_error = Some(error);
-        }
-        let unanswered_write =
-            event == Event::Unanswered && matches!(self.machine.step(), Step::Write { .. });
-        self.write.was_unanswered |= unanswered_write;
-        let elapsed = self.memory.clock.now().since(sent_at);
-        match event {
-            Event::Fenced(_) => event,
-            _ if self.resend_budget.allows_resend(elapsed, unanswered_write) => event,
-            _ => Event::Failed,
-        }
-    }
-
-    fn conclude(&mut self, outcome: Outcome) -> Result<(), UpdateError> {
-        let mut cause = || self.last_error.take().expect("these outcomes follow a failed step");
-        let error = match outcome {
-            Outcome::Applied(_) | Outcome::Kept(_) => return Ok(()),
-            Outcome::Conflicts => UpdateError::Conflicts { attempts: self.memory.limits.max_attempts },
-            Outcome::Unknown => cause().into_unknown(self.memory.store.name(), self.operation_id),
-            Outcome::Failed | Outcome::LeaseLost | Outcome::TokensBehind { .. } => cause(),
-        };
-        self.memory.report(self.keys[0], &error);
-        Err(error)
+/// Whether the error may concern the lease of a fallback. A store refuses the read under one of another back end.
+fn refuses_lease(step: Step, error: &UpdateError) -> bool {
+    match error {
+        UpdateError::Fenced { .. } => true,
+        UpdateError::Store(StoreError::StaleClaim { .. } | StoreError::Unknown { .. }) => false,
+        UpdateError::Store(error) if error.is_retryable() => false,
+        _ => step == Step::Read,
     }
 }
