@@ -14,7 +14,7 @@ use crate::world::scenario::{self, similar};
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 22] = [
+    let models: [Vec<Entry>; 21] = [
         main,
         smaller::queue::scenarios::entries(),
         smaller::recovery::scenarios::entries(),
@@ -32,7 +32,6 @@ pub fn everything() -> Vec<Entry> {
         smaller::update_queue::scenarios::entries(),
         smaller::priorities::scenarios::entries(),
         smaller::fallback::scenarios::entries(),
-        smaller::two_keys::scenarios::entries(),
         smaller::read_versions::scenarios::entries(),
         smaller::tasks::scenarios::entries(),
         smaller::embeddings::scenarios::entries(),

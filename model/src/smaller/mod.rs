@@ -18,10 +18,9 @@
 //! | `store` | Every kind of writer on one key of a store |
 //! | `store_tokens` | An alternative design, in which the store issues the tokens |
 //! | `tasks` | The claims, attempts and reservations of a task |
-//! | `two_keys` | An update of two keys beside other writers |
 //! | `two_locks` | Holders of two locks that write one key |
 //! | `update_queue` | Queued updates of one key |
-//! | `updates` | An update of shared memory under lost replies |
+//! | `updates` | An update of one or two keys under lost replies |
 //! | `waitlist` | The nodes' wait lists under faults |
 
 pub mod embeddings;
@@ -41,8 +40,7 @@ pub mod several;
 pub mod store;
 pub(crate) mod store_tokens;
 pub mod tasks;
-pub(crate) mod two_keys;
 pub mod two_locks;
 pub mod update_queue;
-pub mod updates;
+pub(crate) mod updates;
 pub mod waitlist;

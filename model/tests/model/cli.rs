@@ -100,7 +100,6 @@ fn every_model_is_listed_checked_and_traced() {
         "queued-inherits-late",
         "priority-one-by-one",
         "fallback-unsorted",
-        "two-keys-one-fence",
         "read-version-not-advanced",
         "task-charges-by-age",
         "embeddings-version-only",

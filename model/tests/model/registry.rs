@@ -81,7 +81,7 @@ fn the_trace_of_an_update_shows_both_applications() {
     let path = entry.shortest("at-most-once", &Control::default()).expect("a search").expect("a violation");
     let steps = entry.record(&path).expect("a trace").steps;
     let mut sentences = steps.iter().map(|step| &step.sentence);
-    for part in ["gets no reply", "is applied as version 1", "forgets", "is applied as version 2"] {
+    for part in ["gets no reply", "to version 1", "forgets", "to version 2"] {
         assert!(sentences.any(|sentence| sentence.contains(part)), "{part}");
     }
 }

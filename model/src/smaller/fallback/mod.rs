@@ -3,7 +3,7 @@
 //!
 //! Time passes in ticks of 5 s, and only when no step is due, so progress is a bound on ticks and runs. An update polls
 //! for its priorities once in a tick, at the worst moment. Each lock has a fair wait list. Turns, early priorities and
-//! failures are omitted: the `priorities` model has the last two, and `two_keys` has the outcomes.
+//! failures are omitted: the `priorities` model has the last two, and `updates` has the outcomes.
 
 pub(crate) mod scenarios;
 mod state;

@@ -1,35 +1,53 @@
-//! One update of shared memory, decided by the shipped [`Update`] machine.
+//! One update of one or two keys, decided by the shipped [`Update`] machine and the store's own `commit`.
 //!
-//! The environment stands for all other clients: at any moment it may write the key, end the lease,
-//! or show the store a newer token. Replies are lost, and an unanswered write may arrive at any later
-//! time, even after the update has returned. The store remembers only [`Bounds::window`] operations,
-//! and drops them with age.
+//! The client reads its keys one by one. The environment stands for all other clients: at any moment it may write any of
+//! the keys, or show one a newer token. Replies are lost, and an unanswered write may arrive at any later time, even
+//! after the update has returned. Each key remembers only its latest operations, and drops them with age.
 
+mod client;
+mod describe;
+mod properties;
 pub(crate) mod scenarios;
 
 use std::collections::BTreeSet;
 
 use redfence_proto::FencingToken;
-use redfence_proto::memory::REMEMBERED_FOR;
 use redfence_proto::memory::update::{Bounds, Event, Outcome, Step, Update};
+use redfence_proto::memory::{Guarded, Operation, REMEMBERED_FOR};
 use stateright::{Model, Property};
+
+/// How many operations a key remembers.
+const WINDOW: u64 = 2;
+
+/// Which of the two keys are written.
+type Keys = [bool; 2];
+
+const NEITHER: Keys = [false, false];
+const FIRST: Keys = [true, false];
+const SECOND: Keys = [false, true];
+const BOTH: Keys = [true, true];
 
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
-pub struct UpdateModel {
-    /// The machine's bounds. The store uses the same window.
-    pub bounds: Bounds,
+struct UpdateModel {
+    /// 1 or 2.
+    keys: usize,
+    /// An update of one key takes its lock after this many conflicts.
+    lock_after: Option<u32>,
+    /// An update of two keys runs under its caller's lease.
+    has_callers_lease: bool,
+    /// After any conflict, an update of two keys may have obtained the locks of its fallback.
+    falls_back: bool,
     /// Writes by other clients.
-    pub writes: u8,
-    /// Requests that fail, go unanswered or meet a reservation.
-    pub faults: u8,
-    /// A wrong rule that the search must catch.
-    pub mutant: Option<Mutant>,
+    writes: u8,
+    /// Requests that fail or meet a reservation. Lost replies to writes have no limit.
+    faults: u8,
+    mutant: Option<Mutant>,
 }
 
-/// Wrong rules.
+/// Wrong rules that the search must catch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mutant {
+enum Mutant {
     /// Any refusal of a resent write counts as proof that it was not applied.
     TrustRefusal,
     /// A write in flight is dropped when the lease ends, and the update starts over.
@@ -40,129 +58,140 @@ pub enum Mutant {
     ReservationAsConflict,
     /// The client assumes that the store keeps operations of any age.
     IgnoreAge,
+    /// Each key has its own commit.
+    SeparateWrites,
+    /// The commit omits a key that was only read.
+    UncheckedRead,
+    /// The function's failure is reported although a key has changed.
+    TrustFailure,
+    /// A write in doubt is resolved by the version of the key that has refused it.
+    RefusingKeyOnly,
+    /// Only the first key is written under the token.
+    OneFence,
+    /// The lease of the fallback is sent instead of the caller's.
+    ReplacesLease,
 }
 
-/// A write of the update.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Write {
-    expected: u64,
-    token: Option<u64>,
-    /// Which run of the caller's function produced the value.
+/// The result of one run of the function. With two keys, a failure writes neither.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+struct Write {
+    expected: [u64; 2],
+    keys: Keys,
+    /// The token of the update's own locks when the function returned.
+    own_token: Option<u64>,
     run: u8,
 }
 
-/// The client, the lock, the network and the key.
+/// A write of the update that has changed the store.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Application {
+    write: Write,
+    before: [u64; 2],
+    changed: Keys,
+    /// Whether a later holder had read a key.
+    is_late: bool,
+}
+
+/// The client, the network and the keys. With one key, the second stays unused.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct State {
+struct State {
     update: Update,
-    runs: u8,
-    /// The client's token, until it releases.
-    token: Option<u64>,
-    /// The lock's latest token. The client's lease has ended if `token` is smaller.
-    latest_token: u64,
+    /// The version of the first key, while the client reads the second.
+    first_read: Option<u64>,
+    /// Whether the client is reading the keys after a conflict, to resolve its write in doubt.
+    is_resolving: bool,
+    /// Whether the client has just paused after a conflict.
+    may_fall_back: bool,
+    /// The token of the locks that the update believes it has. Tokens are odd, and the next holder's is one larger.
+    own_token: Option<u64>,
+    acquisitions: u64,
+    write: Write,
     delayed: BTreeSet<Write>,
-    version: u64,
-    max_seen_token: u64,
-    /// Each application of the update: the version that it produced, and the run.
-    applied: Vec<(u64, u8)>,
-    writes: u8,
+    keys: [Guarded<()>; 2],
+    other_writes: u8,
     faults: u8,
-    /// Whether a write went unanswered.
-    has_unanswered_write: bool,
+    /// The largest token that another holder has shown to a key.
+    shown_token: u64,
+    /// Whether the keys never had the versions of `write` at one moment.
+    is_view_mixed: bool,
+    /// Every pair of versions that the keys have had since the first read.
+    moments: BTreeSet<[u64; 2]>,
+    applied: Vec<Application>,
     /// Whether the store has dropped the update's operation ID because of its age.
-    operation_id_expired: bool,
+    is_expired: bool,
 }
 
 /// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
-    /// The client's step succeeds.
+enum Action {
+    /// The client's next request succeeds.
     Perform,
+    Compute(Keys),
     /// The client's step ends with this event. An unanswered or cancelled write stays in the network.
     Fault(Event),
-    /// An unanswered write reaches the store.
     Arrive(Write),
-    /// Another client writes.
-    OtherWrite,
-    /// The lease ends, and another client acquires the lock.
-    EndLease,
-    /// The new holder presents its token to the store.
-    ShowToken,
+    OtherWrite(Keys),
+    /// The lease has ended, and the next holder reads this key.
+    ShowToken(usize),
+    FallBack,
+    /// The function outlasts the limit of the fallback, and the client releases the locks.
+    ReachLimit,
     /// The applied write becomes so old that the store drops its operation ID.
     Expire,
 }
 
 impl State {
+    fn versions(&self) -> [u64; 2] {
+        self.keys.each_ref().map(Guarded::version)
+    }
+
     fn outcome(&self) -> Option<Outcome> {
         let Step::Done(outcome) = self.update.step() else { return None };
         Some(outcome)
     }
 
-    fn lease_ended(&self) -> bool {
-        self.token.is_some_and(|token| token < self.latest_token)
+    fn is_committing(&self) -> bool {
+        matches!(self.update.step(), Step::Write { .. }) && self.write.keys != NEITHER && !self.is_resolving
     }
 
-    fn read(&mut self, token: Option<u64>) -> Event {
-        if token.is_some_and(|token| token < self.max_seen_token) {
-            return Event::Fenced(FencingToken::from_wire(self.max_seen_token));
-        }
-        self.max_seen_token = token.unwrap_or(self.max_seen_token);
-        Event::Version(self.version)
+    fn is_forgotten(&self, earlier: &Application) -> bool {
+        let has_moved_on = |key: usize| self.versions()[key] > earlier.before[key] + WINDOW;
+        self.is_expired || (0..2).all(|key| !earlier.changed[key] || has_moved_on(key))
     }
 
-    fn write(&mut self, write: Write, window: u64) -> Event {
-        if let Some(&(version, _)) = self.applied.iter().find(|(at, _)| self.version < at + window)
-            && !self.operation_id_expired
-        {
-            return Event::Applied(version);
-        }
-        let found = self.read(write.token);
-        if found != Event::Version(write.expected) {
-            return found;
-        }
-        self.version += 1;
-        self.applied.push((self.version, write.run));
-        Event::Applied(self.version)
+    fn acquire(&mut self) -> FencingToken {
+        let token = 2 * self.acquisitions + 1;
+        self.acquisitions += 1;
+        self.own_token = Some(token);
+        FencingToken::from_wire(token)
+    }
+}
+
+impl UpdateModel {
+    fn is(self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
-    fn perform(&mut self, window: u64) -> Event {
-        match self.update.step() {
-            Step::Acquire => {
-                self.latest_token += 1;
-                self.token = Some(self.latest_token);
-                Event::Acquired(Some(FencingToken::from_wire(self.latest_token)))
-            }
-            Step::Read => self.read(self.token),
-            Step::Verify => self.read(None),
-            Step::Compute => {
-                self.runs += 1;
-                Event::Computed
-            }
-            Step::Write { expected } => {
-                self.write(Write { expected, token: self.token, run: self.runs }, window)
-            }
-            Step::Release => {
-                self.token = None;
-                Event::Ready
-            }
-            Step::Pause { .. } | Step::Done(_) => Event::Ready,
-        }
+    /// The token of the lease whose successor must stop the update.
+    fn guarding_token(self, own_token: Option<u64>) -> Option<u64> {
+        if self.has_callers_lease { Some(client::CALLERS_TOKEN) } else { own_token }
     }
 
-    fn fault(&mut self, event: Event, mutant: Option<Mutant>) -> Event {
-        self.faults += u8::from(matches!(event, Event::Unanswered | Event::Unavailable | Event::Reserved));
-        let Step::Write { expected } = self.update.step() else { return event };
-        if matches!(event, Event::Unanswered | Event::LeaseEnded) {
-            self.has_unanswered_write = true;
-            self.delayed.insert(Write { expected, token: self.token, run: self.runs });
-        }
-        match (mutant, event) {
-            (Some(Mutant::DropWrite), Event::LeaseEnded) => {
-                Event::Fenced(FencingToken::from_wire(self.latest_token))
-            }
-            (Some(Mutant::ReservationAsConflict), Event::Reserved) => Event::Version(self.version),
-            _ => event,
-        }
+    fn faults(self, state: &State) -> impl Iterator<Item = Event> + use<> {
+        let step = state.update.step();
+        let is_request = matches!(step, Step::Read | Step::Write { .. } | Step::Verify);
+        let is_faulty = is_request && state.faults < self.faults;
+        let is_current = state.is_committing() && state.write.expected == state.versions();
+        let watches_lease = self.keys == 1 && state.own_token.is_some();
+        let possible = [
+            (Event::Unanswered, state.is_committing() || is_faulty),
+            (Event::Unavailable, is_faulty),
+            (Event::Reserved, is_faulty && is_current && self.guarding_token(state.own_token).is_none()),
+            (Event::LeaseEnded, watches_lease && (step.ends_with_lease() || state.is_committing())),
+            (Event::Failed, self.faults > 0 && (is_request || matches!(step, Step::Acquire | Step::Compute))),
+            (Event::Kept, self.keys == 1 && step == Step::Compute),
+        ];
+        possible.into_iter().filter_map(|(event, is_enabled)| is_enabled.then_some(event))
     }
 }
 
@@ -173,154 +202,106 @@ impl Model for UpdateModel {
     fn init_states(&self) -> Vec<State> {
         let window = match self.mutant {
             Some(Mutant::TrustRefusal) => u64::MAX,
-            Some(Mutant::WindowTooWide) => self.bounds.window + 1,
-            _ => self.bounds.window,
+            Some(Mutant::WindowTooWide) => WINDOW + 1,
+            _ => WINDOW,
         };
+        let attempts = 2 + u32::from(self.falls_back);
         vec![State {
-            update: Update::new(Bounds { window, ..self.bounds }),
-            runs: 0,
-            token: None,
-            latest_token: 0,
+            update: Update::new(Bounds { attempts, resends: 1, lock_after: self.lock_after, window }),
+            first_read: None,
+            is_resolving: false,
+            may_fall_back: false,
+            own_token: None,
+            acquisitions: 0,
+            write: Write::default(),
             delayed: BTreeSet::new(),
-            version: 0,
-            max_seen_token: 0,
-            applied: Vec::new(),
-            writes: 0,
+            keys: Default::default(),
+            other_writes: 0,
             faults: 0,
-            has_unanswered_write: false,
-            operation_id_expired: false,
+            shown_token: 0,
+            is_view_mixed: false,
+            moments: BTreeSet::from([[0, 0]]),
+            applied: Vec::new(),
+            is_expired: false,
         }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.extend(state.delayed.iter().copied().map(Action::Arrive));
-        actions.extend((state.writes < self.writes).then_some(Action::OtherWrite));
-        if state.outcome().is_some() {
-            return;
-        }
         let step = state.update.step();
-        let writes = matches!(step, Step::Write { .. });
-        let requests = writes || matches!(step, Step::Read | Step::Verify);
-        let faulty = requests && state.faults < self.faults;
-        let current = step == Step::Write { expected: state.version };
+        let (results, others): (&[Keys], &[Keys]) = match self.keys {
+            1 => (&[FIRST], &[FIRST]),
+            _ => (&[BOTH, SECOND, NEITHER], &[FIRST, SECOND, BOTH]),
+        };
+        let has_ended = state.outcome().is_some();
+        if state.other_writes < self.writes && (!has_ended || self.keys == 1) {
+            actions.extend(others.iter().copied().map(Action::OtherWrite));
+        }
+        match step {
+            Step::Done(_) => return,
+            Step::Compute => actions.extend(results.iter().copied().map(Action::Compute)),
+            _ => actions.push(Action::Perform),
+        }
+        actions.extend(self.faults(state).map(Action::Fault));
+        if self.guarding_token(state.own_token).is_some_and(|token| state.shown_token < token) {
+            actions.extend((0..self.keys).map(Action::ShowToken));
+        }
         let possible = [
-            (Action::Perform, true),
-            (Action::Expire, !state.applied.is_empty() && !state.operation_id_expired),
-            (Action::EndLease, state.token == Some(state.latest_token)),
-            (Action::ShowToken, state.lease_ended() && state.max_seen_token < state.latest_token),
-            (Action::Fault(Event::LeaseEnded), state.lease_ended() && (step.ends_with_lease() || writes)),
-            (Action::Fault(Event::Failed), requests || matches!(step, Step::Acquire | Step::Compute)),
-            (Action::Fault(Event::Kept), step == Step::Compute),
-            (Action::Fault(Event::Unanswered), faulty),
-            (Action::Fault(Event::Unavailable), faulty),
-            (Action::Fault(Event::Reserved), faulty && current && state.token.is_none()),
+            (Action::FallBack, state.may_fall_back),
+            (Action::ReachLimit, self.falls_back && state.own_token.is_some() && step == Step::Compute),
+            (Action::Expire, self.faults > 0 && !state.applied.is_empty() && !state.is_expired),
         ];
-        actions.extend(possible.into_iter().filter_map(|(action, enabled)| enabled.then_some(action)));
+        actions.extend(possible.into_iter().filter_map(|(action, is_enabled)| is_enabled.then_some(action)));
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut state = state.clone();
-        if state.operation_id_expired && self.mutant != Some(Mutant::IgnoreAge) {
+        if state.is_expired && !self.is(Mutant::IgnoreAge) {
             state.update.note_write_age(REMEMBERED_FOR);
         }
         match action {
             Action::Perform => {
-                let event = state.perform(self.bounds.window);
-                state.update.handle(event);
+                if let Some(event) = self.perform(&mut state) {
+                    state.update.handle(event);
+                }
+            }
+            Action::Compute(keys) => {
+                state.write =
+                    Write { keys, own_token: state.own_token, run: state.write.run + 1, ..state.write };
+                state.update.handle(Event::Computed);
             }
             Action::Fault(event) => {
-                let event = state.fault(event, self.mutant);
+                let event = self.fail(&mut state, event);
                 state.update.handle(event);
             }
             // The write stays in the network, which covers any number of copies.
-            Action::Arrive(write) => _ = state.write(write, self.bounds.window),
-            Action::OtherWrite => (state.writes, state.version) = (state.writes + 1, state.version + 1),
-            Action::EndLease => state.latest_token += 1,
-            Action::ShowToken => state.max_seen_token = state.latest_token,
-            Action::Expire => state.operation_id_expired = true,
+            Action::Arrive(write) => _ = self.commit(&mut state, write),
+            Action::OtherWrite(keys) => {
+                state.other_writes += 1;
+                for (key, _) in state.keys.iter_mut().zip(keys).filter(|(_, is_written)| *is_written) {
+                    key.write((), None, None, Operation(u128::MAX - u128::from(key.version())));
+                }
+            }
+            Action::ShowToken(key) => {
+                state.shown_token = self.guarding_token(state.own_token)? + 1;
+                state.keys[key].read(Some(FencingToken::from_wire(state.shown_token)));
+            }
+            Action::FallBack => {
+                state.may_fall_back = false;
+                state.acquire();
+                state.update.note_fallback();
+            }
+            Action::ReachLimit => state.own_token = None,
+            Action::Expire => state.is_expired = true,
         }
+        if state.first_read.is_none() {
+            state.moments.clear();
+        }
+        state.moments.insert(state.versions());
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
-            Property::always("at-most-once", |_, state: &State| state.applied.len() <= 1),
-            Property::always("true-outcome", |_, state: &State| match state.outcome() {
-                None => true,
-                Some(Outcome::Unknown) => state.has_unanswered_write,
-                Some(Outcome::Applied(version)) => state.applied == [(version, state.runs)],
-                Some(Outcome::TokensBehind { .. }) => false,
-                Some(_) => state.applied.is_empty(),
-            }),
-            Property::always("lock-released", |_, state: &State| {
-                state.outcome().is_none() || state.token.is_none()
-            }),
-            Property::sometimes("recomputed-after-doubt", |_, state: &State| {
-                state.delayed.iter().any(|write| write.run < state.runs)
-                    && matches!(state.outcome(), Some(Outcome::Applied(_)))
-            }),
-            Property::sometimes("applied-and-forgotten", |model: &Self, state: &State| {
-                state.outcome() == Some(Outcome::Unknown)
-                    && state.applied.iter().any(|(at, _)| state.version >= at + model.bounds.window)
-            }),
-        ]
-    }
-}
-
-/// A step in words. `window` is the number of operations that the store remembers.
-pub fn describe(before: &State, action: Action, after: &State, window: u64) -> String {
-    let step = before.update.step();
-    let answer = |event| match event {
-        Event::Applied(version) if after.version > before.version => {
-            format!("is applied as version {version}")
-        }
-        Event::Applied(version) => format!("is recognized as already applied in version {version}"),
-        Event::Version(version) => format!("is refused, because the version is {version}"),
-        _ => format!("is refused, because the store has seen token {}", before.max_seen_token),
-    };
-    let request = match step {
-        Step::Acquire => "the client's acquisition".into(),
-        Step::Read => "the client's read".into(),
-        Step::Verify => "the client's read to settle its unanswered write".into(),
-        Step::Write { expected } => format!("the client's write that expects version {expected}"),
-        _ => "the client's function".to_owned(),
-    };
-    let sentence = match (action, step) {
-        (Action::Perform, Step::Acquire) => {
-            format!("the client acquires the lock with token {}", after.latest_token)
-        }
-        (Action::Perform, Step::Compute) => "the client's function computes a new value".into(),
-        (Action::Perform, Step::Release) => "the client releases the lock".into(),
-        (Action::Perform, Step::Pause { .. } | Step::Done(_)) => "the client waits before it retries".into(),
-        (Action::Perform, _) => match (step, before.clone().perform(window)) {
-            (Step::Read | Step::Verify, Event::Version(version)) => {
-                format!("{request} returns version {version}")
-            }
-            (_, event) => format!("{request} {}", answer(event)),
-        },
-        (Action::Fault(Event::Unanswered), _) => format!("{request} gets no reply"),
-        (Action::Fault(Event::Unavailable), _) => format!("{request} finds the store unavailable"),
-        (Action::Fault(Event::Reserved), _) => format!("{request} is refused, because the key is reserved"),
-        (Action::Fault(Event::LeaseEnded), _) => format!("{request} is interrupted by the end of the lease"),
-        (Action::Fault(Event::Kept), _) => format!("{request} leaves the value as it is"),
-        (Action::Fault(_), _) => format!("{request} fails"),
-        (Action::Arrive(write), _) => {
-            let answer = answer(before.clone().write(write, window));
-            format!("the unanswered write that expects version {} arrives, and {answer}", write.expected)
-        }
-        (Action::OtherWrite, _) => format!("another client writes version {}", after.version),
-        (Action::EndLease, _) => {
-            format!("the lease ends, and another client gets token {}", after.latest_token)
-        }
-        (Action::ShowToken, _) => format!("the new holder reads with token {}", after.max_seen_token),
-        (Action::Expire, _) => {
-            "so much time passes that the store forgets the applied write's operation ID".into()
-        }
-    };
-    match after.outcome().filter(|_| before.outcome().is_none()) {
-        None => sentence,
-        Some(Outcome::Applied(version)) => format!("{sentence}; the update reports version {version}"),
-        Some(Outcome::Unknown) => sentence + "; the update reports an unknown outcome",
-        Some(_) => sentence + "; the update reports that nothing was written",
+        properties::of(*self)
     }
 }
