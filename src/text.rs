@@ -1,4 +1,4 @@
-//! Reads configuration files in the encodings that editors and shells write, and cuts text between
+//! Reads configuration files, and cuts text between
 //! characters. Shared with the server and the CLI; not part of the stable API.
 
 use std::fs::File;
@@ -29,42 +29,20 @@ pub fn abridged(text: &str) -> String {
     format!("{head}...{tail}")
 }
 
-/// Reads a file and [`decode`]s it.
+/// Reads a file in UTF-8, with LF for every line ending. Removes all byte order marks, because concatenated files, such
+/// as a certificate chain, have one in each part.
 ///
 /// # Errors
-/// The file is unreadable, too large, or not text. The error does not name the file.
+/// The file is unreadable, too large, or not UTF-8. The error does not name the file.
 pub fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_BYTES {
         return Err(invalid(format!("the file is larger than {} MiB", MAX_BYTES >> 20)));
     }
-    decode(&bytes)
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Removes the mark, and converts line endings to LF.
-///
-/// # Errors
-/// The bytes are in neither encoding.
-pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-            let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-            invalid(format!("invalid UTF-8 at line {line}; save the file as UTF-8"))
-        })?,
+    let Ok(text) = String::from_utf8(bytes) else {
+        return Err(invalid("the file is not in UTF-8; save it as UTF-8".into()));
     };
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-    // Concatenated files, such as a certificate chain, have a mark at the start of each part.
-    Ok(text.replace("\n\u{feff}", "\n"))
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| invalid("invalid UTF-16; save the file as UTF-8".into()))
+    Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 fn invalid(why: String) -> io::Error {
@@ -85,12 +63,14 @@ mod tests {
 
     #[test]
     fn byte_order_marks_and_line_endings_do_not_change_the_text() {
-        let saved = "\u{feff}ä\r\n\u{feff}b\rc\n";
-        let wide = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-        for bytes in [saved.into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
-            assert_eq!(decode(&bytes).unwrap(), "ä\nb\nc\n");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read_back = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            read(file.path())
+        };
+        assert_eq!(read_back("\u{feff}ä\r\n\u{feff}b\rc\n".as_bytes()).unwrap(), "ä\nb\nc\n");
+        for other in [&b"a\n\xe4"[..], b"\xff\xfea\0"] {
+            assert!(read_back(other).unwrap_err().to_string().contains("save it as UTF-8"));
         }
-        assert!(decode(b"a\n\xe4").unwrap_err().to_string().contains("line 2"));
-        assert!(decode(b"\xff\xfea").is_err());
     }
 }

@@ -1,18 +1,13 @@
 //! The encoding and the line ends of a text file. Python's `_files.text_format` has the same rules.
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Encoding {
-    Utf8,
-    Utf16Le,
-    Utf16Be,
-}
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// For the command line: how a text was saved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TextFormat {
-    encoding: Encoding,
+    encoding: &'static Encoding,
     has_mark: bool,
     /// `None` for `\n`, and for mixed line ends, which are left as they are.
     line_end: Option<&'static str>,
@@ -24,18 +19,17 @@ impl TextFormat {
     /// # Errors
     /// Why the bytes are no text.
     pub fn decode(bytes: &[u8]) -> Result<(String, Self), String> {
-        let (encoding, text) = match bytes {
-            [0xff, 0xfe, ..] => (Encoding::Utf16Le, from_utf16(bytes, u16::from_le_bytes)),
-            [0xfe, 0xff, ..] => (Encoding::Utf16Be, from_utf16(bytes, u16::from_be_bytes)),
-            _ => (Encoding::Utf8, String::from_utf8(bytes.to_vec()).ok()),
-        };
-        let marked = text.filter(|text| !text.contains('\0')).ok_or(
-            "not a text without NUL in UTF-8, or in UTF-16 with a byte order mark; convert it, or update it as bytes",
-        )?;
-        let text = marked.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&marked);
-        let line_end = uniform_line_end(text);
-        let format = Self { encoding, has_mark: text.len() < marked.len(), line_end };
-        Ok((line_end.map_or_else(|| text.to_owned(), |end| text.replace(end, "\n")), format))
+        let (text, encoding, has_errors) = UTF_8.decode(bytes);
+        if has_errors || text.contains('\0') {
+            let why = "not a text without NUL in UTF-8, or in UTF-16 with a byte order mark; convert it, or update it as bytes";
+            return Err(why.to_owned());
+        }
+        let line_end = uniform_line_end(&text);
+        let format = Self { encoding, has_mark: Encoding::for_bom(bytes).is_some(), line_end };
+        match line_end {
+            Some(end) => Ok((text.replace(end, "\n"), format)),
+            None => Ok((text.into_owned(), format)),
+        }
     }
 
     /// Reverses [`decode`](Self::decode).
@@ -47,17 +41,15 @@ impl TextFormat {
         if self.has_mark {
             text.insert(0, BYTE_ORDER_MARK);
         }
-        match self.encoding {
-            Encoding::Utf8 => text.into_bytes(),
-            Encoding::Utf16Le => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            Encoding::Utf16Be => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        // encoding_rs does not write UTF-16.
+        if self.encoding == UTF_16LE {
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+        } else if self.encoding == UTF_16BE {
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect()
+        } else {
+            text.into_bytes()
         }
     }
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 fn uniform_line_end(text: &str) -> Option<&'static str> {

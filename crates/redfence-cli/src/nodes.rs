@@ -382,7 +382,7 @@ mod tests {
     fn lists_take_any_separator_and_keep_spaces_in_passwords_and_paths() {
         for (text, expected) in [
             ("a:1 b:2\t[::1]:3,", "redis://a:1|redis://b:2|redis://[::1]:3"),
-            ("\u{feff}redis://a\r\n\r\n  rediss://b ,\n c:3,\n", "redis://a|rediss://b|redis://c:3"),
+            ("redis://a\r\n\r\n  rediss://b ,\n c:3,\n", "redis://a|rediss://b|redis://c:3"),
             ("redis://u:12  x@a:1 unix:///my dir/s", "redis://u:12  x@a:1|unix:///my dir/s"),
             // The builder rejects the second entry of each.
             ("redis://u:12,x@a:1", "redis://u:12|x@a:1"),

@@ -27,18 +27,12 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a size with an optional binary unit.
+/// Parses a size with an optional unit.
 #[cfg(any(unix, feature = "serve"))]
 pub(crate) fn bytes(text: &str) -> Result<usize, String> {
-    let text = text.trim().to_ascii_lowercase();
-    let units = [("kib", 1 << 10), ("mib", 1 << 20), ("gib", 1 << 30), ("", 1)];
-    let read = |(unit, size): (&str, usize)| {
-        text.strip_suffix(unit)?.trim().parse::<usize>().ok()?.checked_mul(size)
-    };
-    units
-        .into_iter()
-        .find_map(read)
-        .ok_or_else(|| "use a number of bytes, KiB, MiB or GiB, as in 16MiB".to_owned())
+    let size = text.trim().parse::<bytesize::ByteSize>().ok();
+    let bytes = size.and_then(|size| usize::try_from(size.as_u64()).ok());
+    bytes.ok_or_else(|| "use a number of bytes, or a size such as 16MiB".to_owned())
 }
 
 /// Parses the URL of a store.
@@ -90,7 +84,7 @@ pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallibl
 /// Splits addresses at commas, and at whitespace that is not within a password or a path. A trailing comma
 /// is ignored. Other empty entries are kept, since a missing node changes the quorum.
 pub(crate) fn addresses(text: &str) -> Vec<String> {
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = text.trim();
     let mut entries = Vec::new();
     for part in text.strip_suffix(',').unwrap_or(text).split(',') {
         let mut entry = String::new();
@@ -111,7 +105,7 @@ pub(crate) fn addresses(text: &str) -> Vec<String> {
 /// The value of `--backend` as a PostgreSQL connection string, if it is one. Its commas separate hosts, not
 /// URLs.
 pub(crate) fn postgres_url(backend: &str) -> Option<String> {
-    let backend = backend.trim_start_matches('\u{feff}').trim();
+    let backend = backend.trim();
     if let Ok(redfence::memory::StoreUrl::Postgres(url)) = backend.parse() {
         return Some(url);
     }

@@ -104,6 +104,19 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_order_mark_inside_a_chain_loses_no_certificate() {
+        let folder = tempfile::tempdir().unwrap();
+        let own = Issued::authority("client", &[]);
+        let path = Certificates::write(folder.path(), &own, &own).authority;
+        let chain = format!("\u{feff}{}", std::fs::read_to_string(&path).unwrap()).repeat(2);
+        std::fs::write(&path, &chain).unwrap();
+        let from_file = Tls { authority_file: Some(path), ..Tls::default() }.load().unwrap();
+        assert_eq!(from_file.authorities().unwrap().unwrap().len(), 2);
+        let given = Tls { authority: Some(chain.into_bytes()), ..Tls::default() };
+        assert!(given.authorities().unwrap_err().contains("byte order mark"));
+    }
+
+    #[test]
     fn a_key_file_may_be_der_but_not_encrypted() {
         let (folder, own) = (tempfile::tempdir().unwrap(), Issued::authority("client", &[]));
         let Certificates { authority, certificate, key } = Certificates::write(folder.path(), &own, &own);

@@ -24,11 +24,11 @@ pub(crate) mod server;
 mod settings;
 mod upgrade;
 
-use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
@@ -136,12 +136,6 @@ async fn keep_running(handle: ServerHandle) {
 }
 
 fn node_url(socket: &Path) -> String {
-    let mut url = "unix://".to_owned();
-    for &byte in socket.as_os_str().as_bytes() {
-        let _ = match byte.is_ascii_alphanumeric() || b"/._-".contains(&byte) {
-            true => write!(url, "{}", char::from(byte)),
-            false => write!(url, "%{byte:02X}"),
-        };
-    }
-    url
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'_').remove(b'-');
+    format!("unix://{}", percent_encode(socket.as_os_str().as_bytes(), ENCODED))
 }

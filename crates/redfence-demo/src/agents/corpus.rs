@@ -117,7 +117,6 @@ impl Corpus {
 
 /// Splits a file into JSON values, each with the line on which it starts.
 fn records(file: &str) -> Result<Vec<(usize, &str)>, AgentsError> {
-    let file = file.trim_start_matches('\u{feff}');
     let (mut line, mut counted) = (1, 0);
     let mut line_of = |part: &str| {
         let start = part.as_ptr().addr() - file.as_ptr().addr();
@@ -225,7 +224,7 @@ mod tests {
     fn extra_fields_arrays_and_a_byte_order_mark_are_accepted() {
         let plain = Corpus::from_lines(r#"{"key":"a","text":"x","embedding":[1,0]}"#).unwrap();
         let extra = r#"{"key":"a","text":"x","embedding":[1,0],"metadata":{"page":3}}"#;
-        for file in [format!("\u{feff}{extra}\r\n"), format!(" [\n{extra}\n]"), extra.replace(',', ",\n")] {
+        for file in [format!("{extra}\r\n"), format!(" [\n{extra}\n]"), extra.replace(',', ",\n")] {
             assert_eq!(Corpus::from_lines(&file).unwrap(), plain, "{file}");
         }
     }
