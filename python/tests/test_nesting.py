@@ -65,43 +65,25 @@ def test_nesting_is_seen_through_decorators_variables_and_wrappers(rf, key):
         asyncio.run(asyncio.wait_for(nest(rf.asynchronous), LIMIT))
 
 
-def test_a_nested_block_waits_if_another_thread_can_release_the_outer_lease(rf, key, caplog):
-    def once_awaited(release):
-        eventually(lambda: waiters(rf, key))
-        release()
-
-    with ThreadPoolExecutor(1) as thread:
-        with rf.lock(key) as passed:
-            thread.submit(once_awaited, passed.release)
-            rf.acquire(key).release()
-        with rf.lock(key) as captured:
-            thread.submit(once_awaited, lambda: captured.release())
-            rf.acquire(key).release()
-        with rf.lock_in_order([key, key + "2"]) as leases:
-            thread.submit(once_awaited, lambda: leases[key].release())
-            rf.acquire(key).release()
-        with ExitStack() as stack:
-            stack.enter_context(rf.lock(key))
-            thread.submit(once_awaited, stack.close)
-            rf.acquire(key).release()
-    assert caplog.text.count("already holds in an enclosing block") == 4
-
-
-@pytest.mark.anyio
-async def test_a_nested_block_waits_if_another_task_can_release_the_outer_lease(arf, key):
-    async def release(lease):
-        await asyncio.to_thread(eventually, lambda: waiters(arf, key))
-        return await lease.release()
-
-    async with arf.lock(key) as outer:
-        releasing = asyncio.create_task(release(outer))
-        async with arf.lock(key) as inner:
-            assert inner.token > outer.token and await releasing == "released"
-
-
-def test_a_wait_inside_a_set_names_the_callers_lease_when_it_ends(rf, key):
+def test_a_nested_block_is_refused_whoever_else_refers_to_the_outer_lease(rf, key):
+    shared = []
+    with ExitStack() as stack:
+        shared.append(stack.enter_context(rf.lock(key)))
+        with pytest.raises(redfence.AlreadyHeld):
+            rf.acquire(key, wait=HOUR)
+    with rf.lock(key) as lease, pytest.raises(redfence.AlreadyHeld):
+        shared.append(lease)
+        rf.acquire(key, wait=None)
     with rf.lock_in_order([key, key + "2"]), pytest.raises(redfence.AlreadyHeld):
-        rf.acquire(key + "2", wait=1)
+        rf.acquire(key + "2", wait=HOUR)
+
+
+@pytest.mark.parametrize("terms", [{"renew": False}, {"max_hold": HOUR}])
+def test_a_nested_block_waits_for_an_outer_lease_that_ends_by_itself(rf, key, terms):
+    with ThreadPoolExecutor(1) as thread, rf.lock(key, ttl=60, **terms) as outer:
+        thread.submit(lambda: eventually(lambda: waiters(rf, key)) and outer.release())
+        with rf.lock(key) as inner:
+            assert inner.token > outer.token
 
 
 def test_a_nested_try_is_still_busy(rf, key):

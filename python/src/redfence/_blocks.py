@@ -6,9 +6,7 @@ import asyncio
 import contextlib
 import dis
 import inspect
-import sys
 import threading
-from collections.abc import Callable
 from types import FrameType
 from typing import Any, Generic, TypeVar
 
@@ -73,12 +71,7 @@ class Site:
 
     def __init__(self) -> None:
         # A variable for the current frame would form a cycle, which would keep the lease alive.
-        inner = getattr(inspect.currentframe(), "f_back", None)
-        frame = _owner(inner)
-        self._on_stack = False
-        while inner is not None and inner is not frame:
-            self._on_stack |= inner.f_code.co_name in ("enter_context", "enter_async_context")
-            inner = inner.f_back
+        frame = _owner(getattr(inspect.currentframe(), "f_back", None))
         self._frame = id(frame), frame and frame.f_code
         self._line, self._instruction = (frame.f_lineno, frame.f_lasti) if frame else (0, 0)
 
@@ -93,20 +86,6 @@ class Site:
         # From Python 3.14, a `with` statement is a call too.
         was_call = next(instructions, "").startswith(("CALL", "PRECALL")) and next(instructions, "") != "LOAD_SPECIAL"
         return frame.f_lineno != self._line or not was_call
-
-    def confines(self, frame: FrameType | None, lease: Callable[[], object]) -> bool:
-        """Whether only the block and its function's variables refer to its lease, so that no other code can release it.
-
-        `frame` is inside the block, and `lease` is a weak reference. In doubt, the result is false.
-        """
-        frame = self._find(frame)
-        # Any thread can close an `ExitStack`.
-        if frame is None or self._on_stack or not hasattr(sys, "getrefcount"):
-            return False
-        variables, code = frame.f_locals, frame.f_code
-        own = sum(variables.get(name) is lease() for name in code.co_varnames if name not in code.co_cellvars)
-        # Before Python 3.13, `f_locals` is a copy. The open block and the argument are two more references.
-        return sys.getrefcount(lease()) <= own * (2 if isinstance(variables, dict) else 1) + 2
 
     def _find(self, frame: FrameType | None) -> FrameType | None:
         while frame is not None and (id(frame), frame.f_code) != self._frame:

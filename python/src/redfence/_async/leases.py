@@ -238,7 +238,7 @@ class AsyncLock(AsyncScope):
         terms["ttl"] = hold.ttl
         wanted = Wanted(self._resource, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
-        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"), terms["wait"] is None)
+        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"))
         [lease] = await _acquired(self._client, wanted, [nesting], terms, self._renew, hold)
         if terms.get("permits") is not None or terms.get("mode") == "read":
             lease._share()
@@ -272,8 +272,6 @@ async def _acquired(
     leases: list[AsyncLease] = []
     answer = None
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
-    for name in names if wait != 0 else ():
-        name.warn()
     try:
         with hold.acquiring():
             async with turn(client.transport.endpoint, names[0].resource, wait):
@@ -424,7 +422,7 @@ class AsyncLocks:
             return []
         wanted = Wanted(self._resources, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
-        names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
+        names = [Nesting(heartbeats, resource) for resource in self._resources]
         return await _acquired(self._client, wanted, names, terms, True, hold)
 
 

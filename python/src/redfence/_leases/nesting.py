@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from dataclasses import dataclass
 from typing import Any
 from weakref import WeakSet, WeakValueDictionary
@@ -11,8 +10,6 @@ from weakref import WeakSet, WeakValueDictionary
 from .._blocks import current_worker
 from .._tenure import VOLUNTARY, Tenure
 from ..errors import AlreadyHeld, Busy
-
-log = logging.getLogger("redfence")
 
 # Each tenure keeps its own group alive.
 _groups: WeakValueDictionary[object, WeakSet[Tenure]] = WeakValueDictionary()
@@ -26,8 +23,6 @@ class Nesting:
     resource: str
     mode: str | None = None
     permits: int | None = None
-    endless: bool = False
-    """Whether the caller waits without a limit."""
 
     def record(self, tenure: Tenure, *, bounded: bool = False) -> None:
         """Adds a lease that the caller has just acquired. `bounded` means that it has its own maximum hold."""
@@ -37,21 +32,13 @@ class Nesting:
 
     def is_deadlock(self) -> bool:
         """Whether blocks that enclose the caller hold the lock, and will for as long as it waits."""
-        return self._suffice([tenure for tenure in self._enclosing() if self._fails_early(tenure)])
+        return self._suffice(self._enclosing())
 
     def own_lease(self) -> Any:
         """The caller's exclusive lease, if it has one; or else the lost lease of a block that it has not left."""
         blocks = [tenure for tenure in self._own() if tenure.has_open_block and tenure.mode != "read"]
         lost = [tenure for tenure in blocks if tenure.ended() not in (None, *VOLUNTARY)]
         return next((lease for tenure in self._obstacles() + lost if (lease := tenure._lease())), None)
-
-    def warn(self) -> None:
-        """Logs a wait that only other code can end, by a release of the caller's lease or by an interruption."""
-        if self._suffice(self._enclosing()):
-            log.warning(
-                "waiting for %r, which this thread or task already holds in an enclosing block; it is not reentrant",
-                self.resource,
-            )
 
     def explain(self, busy: Busy) -> AlreadyHeld | None:
         """A more precise error, if the caller's own leases are the obstacle."""
@@ -81,13 +68,6 @@ class Nesting:
         """The obstacles that are renewed by blocks around the caller."""
         lasting = [tenure for tenure in self._obstacles() if tenure.renew and not tenure.bounded]
         return [tenure for tenure in lasting if tenure.site and tenure.site.encloses(inspect.currentframe())]
-
-    def _fails_early(self, tenure: Tenure) -> bool:
-        """For plain locks and permits, only a wait that is certain to end with `Busy` may be cut short."""
-        if self.mode or tenure.mode:
-            return True
-        site = None if self.endless else tenure.site
-        return site is not None and site.confines(inspect.currentframe(), tenure._lease)
 
     def _suffice(self, obstacles: list[Tenure]) -> bool:
         return len(obstacles) >= (self.permits or 1)

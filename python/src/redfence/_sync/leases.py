@@ -237,7 +237,7 @@ class Lock(Scope):
         terms["ttl"] = hold.ttl
         wanted = Wanted(self._resource, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
-        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"), terms["wait"] is None)
+        nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"))
         [lease] = _acquired(self._client, wanted, [nesting], terms, self._renew, hold)
         if terms.get("permits") is not None or terms.get("mode") == "read":
             lease._share()
@@ -271,8 +271,6 @@ def _acquired(
     leases: list[Lease] = []
     answer = None
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
-    for name in names if wait != 0 else ():
-        name.warn()
     try:
         with hold.acquiring():
             with turn(client.transport.endpoint, names[0].resource, wait):
@@ -423,7 +421,7 @@ class Locks:
             return []
         wanted = Wanted(self._resources, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
-        names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
+        names = [Nesting(heartbeats, resource) for resource in self._resources]
         return _acquired(self._client, wanted, names, terms, True, hold)
 
 
