@@ -42,6 +42,8 @@ pub(crate) struct ReplayOptions {
     pub(crate) property: &'static str,
     /// Overrides which accesses the counter fences.
     pub(crate) fence: Option<Fence>,
+    /// The clients use the fenced protocol, although the model's are classic.
+    pub(crate) adds_tokens: bool,
     /// A wiped node immediately votes again, with its old epoch and a counter of 0.
     pub(crate) wiped_node_votes: bool,
     /// Pausing a client also stops its clock.
@@ -57,6 +59,7 @@ impl ReplayOptions {
         Self {
             property,
             fence: None,
+            adds_tokens: false,
             wiped_node_votes: false,
             clock_stops: false,
             plain_delete: false,
@@ -136,7 +139,7 @@ impl<'a> Replayer<'a> {
         let server_options = if jumps { server_options.own_clock() } else { server_options };
         let nodes = Cluster::with(model.start.nodes.len(), &server_options);
         nodes.iter().for_each(load_scripts);
-        let fenced = settings.protocol == Protocol::Fenced;
+        let fenced = settings.protocol == Protocol::Fenced || options.adds_tokens;
         if fenced {
             bootstrap(&nodes);
         }
@@ -408,8 +411,9 @@ impl<'a> Replayer<'a> {
         let deadline = Deadline::after(if self.timed { self.tick / 2 } else { SHORT_DEADLINE });
         loop {
             let live = self.observe();
+            let has_counters = self.fenced && !self.options.adds_tokens;
             let differences =
-                crate::replay::compare::differences(&expected, &live, self.options.property, self.fenced);
+                crate::replay::compare::differences(&expected, &live, self.options.property, has_counters);
             if differences.is_empty() || deadline.has_passed() {
                 let text = differences.join("\n  ");
                 assert!(

@@ -23,6 +23,24 @@ fn s3_an_empty_restart_causes_two_holders() {
     assert_two_holders(&result);
 }
 
+/// The same schedule in the fenced protocol, in which the restarted node has no vote.
+#[live]
+fn s3_an_empty_restart_causes_no_second_holder_with_tokens() {
+    let adjust_expected = |step: usize, moment: &mut Moment| {
+        if step >= 9 {
+            moment.nodes[0].key = None;
+        }
+        moment.clients[1].in_validity = false;
+        moment.violated.clear();
+    };
+    let model = ReplayOptions::as_in_the_model("mutual-exclusion");
+    let options = ReplayOptions { adds_tokens: true, adjust_expected, ..model };
+    let result = replay("s3-empty-restart-mutual-exclusion", "s3-fenced", options);
+    assert_eq!(result.violations, []);
+    assert!(result.clients[1].failed.is_some(), "once it has heard every node, the other one has failed");
+    assert_never_two_holders(&result);
+}
+
 /// Uses a clock that stops while the machine is suspended, as that of most clients does.
 #[live]
 fn s8_a_stopped_client_clock_causes_two_holders() {

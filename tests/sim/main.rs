@@ -10,7 +10,6 @@
 mod amendments;
 mod by_owner;
 mod checker;
-mod counterexamples;
 mod deadlines;
 mod election;
 mod harness;

@@ -361,7 +361,7 @@ mod tests {
     use redfence_testing::trace::Trace;
 
     use super::*;
-    use crate::counterexamples::{LOCK_NAME, replay_log};
+    use crate::harness::{Harness, SECOND};
     use crate::swarm;
     use crate::swarm::config::{RunConfig, Strategy};
 
@@ -380,8 +380,26 @@ mod tests {
     /// The trace shows who the two holders are, when they overlap, and that the first has lost a key.
     #[test]
     fn two_holders_can_be_seen_in_a_trace() {
-        let (entries, world) = replay_log("s1-clock-jump-mutual-exclusion");
-        let trace = json_round_trip(&trace(&entries, &world, &options(LOCK_NAME, usize::MAX)));
+        let mut harness = Harness::new(3, 2);
+        let ttl = SECOND * 10;
+        let clients = [(); 2].map(|()| harness.client(move |builder| builder.ttl(ttl)));
+        for (client, unreachable) in clients.iter().zip([2, 1]) {
+            harness.warm_up(client, ttl);
+            harness.world.refuse(client.host, unreachable, true);
+        }
+        for client in &clients {
+            let acquisition = client.start(async |caller| {
+                let guard = caller.locks.lock("job").await.expect("a quorum is free");
+                tokio::spawn(async move { guard.lost().await });
+            });
+            harness.finish(&acquisition);
+            if client.host == Host::Worker(0) {
+                harness.world.log_fault(Host::Node(0), format!("clock steps by {ttl:?}"));
+                harness.world.clock(Host::Node(0)).jump(ttl.as_micros() as i64);
+            }
+        }
+        let entries = harness.world.log.take();
+        let trace = json_round_trip(&trace(&entries, &harness.world, &options("job", usize::MAX)));
         let first = trace.first_violation().expect("two holders");
         let (before, moment) = (trace.moment(first - 1), trace.moment(first));
         let holders = |moment: &Moment| moment.clients.iter().filter(|client| client.in_validity).count();

@@ -48,8 +48,6 @@ PYTHON_TESTS = {
     "test_repeated_block": "",
     "test_workers": "test_the_guides_lifespan",
 }
-# Its tests are long, and take a function from the example that test_claims runs.
-LEFT_OUT = {"test_worker_endurance"}
 
 RUST_PARTS = ["rust-blocks", "rust-examples", "commands", "sessions"]
 # The tests of the CLI's suite `services` that run a page's shell blocks.
@@ -169,7 +167,7 @@ def test_every_module_that_runs_the_manual_is_listed():
     reads_manual = re.compile(r'(?:/ |example\(|blocks\(f?|function\()"(?:docs/.*\.md|examples|(?:python/)?README\.md)')
     modules = (CHECKOUT / "python/tests").glob("test_*.py")
     readers = {module.stem for module in modules if reads_manual.search(module.read_text())}
-    assert readers == {*PYTHON_TESTS, *LEFT_OUT}
+    assert readers == set(PYTHON_TESTS)
 
 
 @pytest.mark.parametrize("module", PYTHON_TESTS)

@@ -9,6 +9,7 @@ use redfence_testing::{
 use serde_json::json;
 
 use crate::request::Request;
+use crate::store_server::{self, StoreServer};
 
 /// Checks that the servers of this back end are installed, and that this build has their client.
 pub(crate) fn require(kind: &str) -> Result<(), String> {
@@ -47,8 +48,8 @@ pub(crate) fn serve(kind: &str) {
                 if kind == "postgres" { PostgresServer::start() } else { PostgresServer::durable() };
             let proxy = Proxy::to(database.addr());
             let url = PostgresServer::url_at(proxy.addr(), "postgres");
-            let direct_store = PostgresServer::url_at(database.addr(), "postgres");
-            serve_with_proxies(&url, &url, &direct_store, &[proxy], |_| database.crash_and_restart());
+            let restart = |_, store: &StoreServer| store.restart();
+            serve_with_proxies(&url, &url, StoreServer::Postgres(database.into()), &[proxy], restart);
         }
         "etcd" => {
             let cluster = EtcdCluster::start(1);
@@ -111,20 +112,20 @@ fn serve_without_proxies(url: &str, servers: &[RedisServer]) {
 }
 
 fn serve_with_redis_store(locks: &str, mut proxies: Vec<Proxy>, restart: impl Fn(usize)) {
-    let server = RedisServer::start();
+    let server = store_server::durable_redis();
     let proxy = Proxy::unwatched(&server);
     let store = proxy.url();
     proxies.push(proxy);
-    serve_with_proxies(locks, &store, &server.url(), &proxies, restart);
+    serve_with_proxies(locks, &store, StoreServer::Redis(server.into()), &proxies, |node, _| restart(node));
 }
 
-/// The last proxy is that of the store, and `direct_store` bypasses it.
+/// The last proxy is that of the store.
 fn serve_with_proxies(
     locks: &str,
     store: &str,
-    direct_store: &str,
+    mut server: StoreServer,
     proxies: &[Proxy],
-    restart: impl Fn(usize),
+    restart: impl Fn(usize, &StoreServer),
 ) {
     let store_proxy = proxies.last().expect("a proxy");
     for request in Request::all() {
@@ -140,12 +141,14 @@ fn serve_with_proxies(
             "cut-store" => store_proxy.cut(),
             "drop-store-replies" => store_proxy.drop_replies(),
             "direct-store" => {
-                request.reply(direct_store);
+                request.reply(server.url());
                 continue;
             }
             "abandon" => proxies.iter().for_each(Proxy::abandon),
             "reset" => proxies.iter().for_each(Proxy::reset),
-            "restart" => restart(request.number("node") as usize),
+            "restart" => restart(request.number("node") as usize, &server),
+            "restart-store" => server.restart(),
+            "fail-over-store" => server.fail_over(store_proxy),
             op => panic!("unknown operation {op}"),
         }
         request.reply(json!([locks, store]));

@@ -8,6 +8,7 @@ mod append;
 mod backend;
 mod client;
 mod request;
+mod store_server;
 mod writer;
 
 fn main() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
-use redfence::memory::{Change, Fence, Put, Read, SharedMemory, Store, Strategy, Written};
+use redfence::memory::{Change, Fence, Put, Read, SharedMemory, Store, Strategy, UpdateError, Written};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -32,6 +32,7 @@ impl Writer {
         let result = match request.text("op") {
             "claim" => self.claim(request).await.map(Value::from),
             "attempt" => self.attempt(request).await.map(Value::from),
+            "append" => Ok(self.append(request).await.into()),
             "resume" => {
                 self.resume.notify_one();
                 Ok(Value::Null)
@@ -45,6 +46,19 @@ impl Writer {
     async fn claim(&self, request: &Request) -> Fallible<u32> {
         let claim = self.queue(request).claim("rust", ttl(request)).await?;
         Ok(claim.ok_or("the queue has no task")?.number)
+    }
+
+    /// Appends a mark to a list, for the soak. Returns the outcome that the update has reported.
+    async fn append(&self, request: &Request) -> &'static str {
+        let list = self.memory.json::<Vec<String>>(request.text("key"));
+        let append = |marks: Option<Vec<String>>| {
+            [marks.unwrap_or_default(), vec![request.text("mark").into()]].concat()
+        };
+        match list.update(append).await {
+            Ok(_) => "ok",
+            Err(UpdateError::Unknown { .. }) => "unknown",
+            Err(_) => "refused",
+        }
     }
 
     /// Returns whether the increment was acknowledged.

@@ -112,6 +112,14 @@ class Faults:
         await self.deployment.cut_store()
         await self.deployment.end_outage()
 
+    async def kill_store(self, *_):
+        await self.deployment.store_host.call("restart-store")
+        await self.deployment.end_outage()
+
+    async def fail_over_store(self, *_):
+        await self.deployment.store_host.call("fail-over-store")
+        await self.deployment.end_outage()
+
     def _signal(self, client, how):
         """A client that has crashed has recorded that."""
         if self.processes[client].poll() is None:

@@ -36,7 +36,7 @@ SUCCEED = ["quick", "slow", "command", "revising", "counting"]
 # Each is a method of `faults.Faults`.
 OF_CLIENTS = ["kill_client", "pause_client", "interrupt_client", "terminate_client"]
 OF_SERVERS = ["kill_server", "terminate_server", "pause_server", "late_replies", "lost_replies"]
-OF_NODES = ["restart_node", "cut_nodes", "late_node_replies", "lost_store_replies"]
+OF_NODES = ["restart_node", "cut_nodes", "late_node_replies", "lost_store_replies", "kill_store", "fail_over_store"]
 
 
 @dataclass

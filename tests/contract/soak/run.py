@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import random
 import time
+import uuid
 from contextlib import suppress
 
 from deployment import TOKEN, deploy
@@ -11,7 +13,7 @@ import redfence
 from soak import judge
 from soak.faults import Faults
 from soak.history import History, Recorder
-from soak.plan import FILE, KEYS
+from soak.plan import FILE, KEYS, SHARED_KEYS
 
 # After the faults, this long passes until dead holders' locks, claims and priorities have expired.
 SETTLING = 12
@@ -37,6 +39,7 @@ class Soak:
         self.plan = plan
         self.rig = deployment.rig
         self.witness = witness
+        self.rust = deployment.rust
         self.recorder = Recorder(self.rig.folder / "history", "")
         self.faults = Faults(deployment, plan, checkout, self.recorder)
         workers = [client["options"] for client in plan.clients.values() if "options" in client]
@@ -46,7 +49,7 @@ class Soak:
         history = self.history
         await self.witness.budget("budget").open(10**12)
         await self.faults.start()
-        adding = asyncio.create_task(self._add_tasks())
+        adding = asyncio.gather(self._add_tasks(), self._update_in_rust())
         await asyncio.gather(*map(self.faults.inject, self.plan.faults))
         if self.plan.faults:
             await self.faults.lose_minority()
@@ -97,6 +100,16 @@ class Soak:
             with self.recorder.call("add", task["name"]):
                 while not await self._add(task):
                     await asyncio.sleep(0.1)
+
+    async def _update_in_rust(self):
+        """The library reaches the nodes and the store without a server."""
+        while time.monotonic() < self.history.calm + self.plan.calm_seconds:
+            key = random.choice(SHARED_KEYS)
+            mark = uuid.uuid4().hex[:10]
+            with self.recorder.call("update", "rust", keys=[key], mark=mark, client="rust") as note:
+                reply = await self.rust.call("append", writer=0, key=key, mark=mark)
+            note(outcome=reply["value"])
+            await asyncio.sleep(0.2)
 
     async def _add(self, task):
         with suppress(redfence.Unavailable, redfence.Unknown):

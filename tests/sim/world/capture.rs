@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
+use redfence_proto::Request;
 use redfence_proto::node::lua::Script;
 use redfence_proto::redlock::batch::{self, DECLINED};
 use redfence_proto::redlock::{Operation, Reply};
-use redfence_proto::{Owner, Request};
 use redfence_testing::call::{self, NodeCall, ParsedCall};
 use redfence_testing::resp::{Frame, FrameDecoder};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -44,11 +44,6 @@ pub(crate) struct ServedRequest {
 }
 
 impl ServedRequest {
-    /// The request's owner value, or `None` for a handshake or a step of a join.
-    pub(crate) fn owner(&self) -> Option<Owner> {
-        self.call.operation().map(Operation::owner)
-    }
-
     /// Whether it is a member of a batch.
     pub(crate) fn is_batched(&self) -> bool {
         self.script.and_then(Script::member).is_some()
@@ -394,7 +389,7 @@ mod tests {
 
     #[test]
     fn each_member_of_a_batch_gets_its_own_reply() {
-        let owner = Owner::from_bits(7).to_string();
+        let owner = redfence_proto::Owner::from_bits(7).to_string();
         let line = format!("4 x y z record {owner} {owner} {owner} n1 n2 n3 6 900");
         let words = ["EVAL", Script::AcquireMany.text()].into_iter().chain(line.split(' '));
         let members = call::parse(&words.map(str::to_owned).collect::<Vec<_>>()).expect("a batch");

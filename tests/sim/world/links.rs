@@ -81,18 +81,6 @@ impl World {
         self.sim.set_fail_rate(rate);
     }
 
-    /// Delivers, at the next step, the messages that wait on a held link in this direction.
-    pub(crate) fn deliver_held(&mut self, from: Host, to: Host) {
-        let (from, to) = (self.sim.lookup(from.to_string()), self.sim.lookup(to.to_string()));
-        self.sim.links(|links| {
-            for link in
-                links.filter(|link| matches!(link.pair(), pair if pair == (from, to) || pair == (to, from)))
-            {
-                link.filter(|sent| sent.pair().0.ip() == from).for_each(turmoil::SentRef::deliver);
-            }
-        });
-    }
-
     /// A worker that has sent a write which has not yet reached the store.
     #[allow(dead_code, reason = "for `three_thousand_needs_fencing.rs`")]
     pub(crate) fn sender_of_write_in_flight(&self) -> Option<Host> {

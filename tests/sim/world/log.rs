@@ -196,10 +196,6 @@ impl Log {
         entries[entries.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.state().entries.len()
-    }
-
     pub(crate) fn count(&self, filter: impl Fn(&LogEntry) -> bool) -> usize {
         self.state().entries.iter().filter(|entry| filter(entry)).count()
     }

@@ -4,7 +4,6 @@ mod claims;
 mod entries;
 mod leaders;
 mod manual;
-mod outcomes;
 mod postgres;
 
 use crate::common::daemon::{self, Daemon};

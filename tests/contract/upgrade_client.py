@@ -1,4 +1,4 @@
-"""One client of test_drill.py, with either release of the package. It runs in the drill's folder."""
+"""One client of test_server_upgrade.py, with either release of the package. It runs in the drill's folder."""
 
 import json
 import ssl

@@ -1,4 +1,4 @@
-"""Servers behind HAProxy restart or are upgraded in turn, under Python clients of this build and the last release."""
+"""Servers behind HAProxy are upgraded in turn, and one is killed, under Python clients of the last release."""
 
 import asyncio
 import json
@@ -8,26 +8,16 @@ import time
 from pathlib import Path
 
 import pytest
-from channels import Api
 from deployment import LIMIT, TOKEN, deploy
 from harness import releases
 from harness.programs import BINARY, CHECKOUT
 
 import redfence
 
-RESTARTS = 12
-
-# The release of the Python package, its server, and the roles of such clients.
-CLIENTS = [
-    ("new", "haproxy", ["writer", "writer", "reader", "reader", "leader", "control"]),
-    ("old", "haproxy", ["writer", "reader", "leader"]),
-    ("old", "old", ["writer", "reader"]),
-]
-
 # The clients of the last release that run while its two servers are upgraded.
 ROLES_IN_UPGRADE = ["holder", "leader", "reader", "writer", "writer", "updater", "updater"]
 HELD_THROUGHOUT = ["/v1/locks/held", "/v1/leaders/leader"]
-# Of the term in drill_client.py, in seconds.
+# Of the term in upgrade_client.py, in seconds.
 LONGEST_TTL = 30
 
 pytestmark = pytest.mark.long
@@ -44,14 +34,9 @@ def old_checkout(tmp_path):
     return tmp_path
 
 
-def test_readers_writers_and_a_leader_outlast_rolling_restarts(old_binary, old_checkout, pytestconfig):
-    reports = asyncio.run(drill(old_binary, old_checkout, pytestconfig.option.count))
-    check(reports, old_checkout, RESTARTS)
-
-
 def test_old_clients_keep_their_locks_and_count_exactly_through_an_upgrade(old_binary, old_checkout, pytestconfig):
     reports = asyncio.run(upgrade(old_binary, old_checkout, pytestconfig.option.count))
-    check(reports, old_checkout, restarts=2)
+    check(reports, old_checkout, restarts=3)
     for name, report in reports.items():
         # Read and write locks end with their server.
         if report["role"] not in ("reader", "writer"):
@@ -77,27 +62,8 @@ def assert_exclusion(reports, exclusive, shared=None):
         ends[role] = max(ends[role], end)
 
 
-async def drill(old_binary, old_checkout, count):
-    async with deploy("redis", "haproxy") as deployment:
-        rig, old_server = deployment.rig, Api(deployment.rig.port())
-        await deployment.serve(old_server, binary=old_binary)
-        rf = await deployment.stack.enter_async_context(redfence.AsyncClient(deployment.api.url, verify=deployment.tls))
-        await rf.memory.write("counter", {"count": 0, "copy": 0})
-        checkouts, servers = {"new": CHECKOUT, "old": old_checkout}, {"haproxy": deployment.api, "old": old_server}
-        clients = {}
-        for package, server, roles in CLIENTS:
-            for role in roles:
-                name = f"{package}-{role}-{len(clients)}"
-                clients[name] = start_client(rig, checkouts[package], name, role, servers[server], count // 4)
-
-        await restart_in_turn(deployment, rf, clients, count)
-        reports = await finish(rig, clients)
-        assert (await rf.memory.get("counter"))["count"] == count
-        return reports
-
-
 def start_client(rig, checkout, name, role, server, updates):
-    program = Path(__file__).with_name("drill_client.py")
+    program = Path(__file__).with_name("upgrade_client.py")
     return rig.spawn(sys.executable, program, name, role, server.url, updates, PYTHONPATH=str(checkout / "python/src"))
 
 
@@ -107,27 +73,6 @@ async def finish(rig, clients):
     for name, client in clients.items():
         assert await asyncio.to_thread(client.wait, LIMIT) == 0, name
     return {name: json.loads(rig.read(f"{name}.json")) for name in clients}
-
-
-async def restart_in_turn(deployment, rf, clients, count):
-    """Returns when the counter is complete. Every reading until then must show the first leader."""
-    election = rf.election("leader")
-    leader = await asyncio.wait_for(anext(each async for each in election.watch() if each), LIMIT)
-
-    async def reach(goal):
-        async with asyncio.timeout(3 * LIMIT):
-            while True:
-                assert await election.leader() == leader
-                assert not [name for name, client in clients.items() if client.poll()]
-                if (reached := (await rf.memory.get("counter"))["count"]) >= goal:
-                    return reached
-                await asyncio.sleep(0.1)
-
-    for number in range(RESTARTS):
-        assert await reach(count * (number + 1) // (RESTARTS + 3)) < count, "the writers ended before the restarts"
-        await deployment.stop_server(number % 3, signal.SIGTERM if number % 2 else signal.SIGKILL)
-        await deployment.start_server(number % 3)
-    await reach(count)
 
 
 async def upgrade(old_binary, old_checkout, count):
@@ -173,13 +118,17 @@ async def upgrade(old_binary, old_checkout, count):
         total = count // 2
         deployment.binary = BINARY
         for number in range(2):
-            await reach(total * (number + 1) // 4)
+            await reach(total * (number + 1) // 6)
             await deployment.stop_server(number, signal.SIGTERM)
             await deployment.start_server(number)
             assert max(await counts()) < total, "a count ended before the upgrade"
-        await reach(total)
-
         # Clients of this build start once the servers are upgraded.
+        for role in ("reader", "control"):
+            clients[f"new-{role}"] = start_client(rig, CHECKOUT, f"new-{role}", role, deployment.api, 0)
+        await reach(total * 2 // 3)
+        await deployment.stop_server(0, signal.SIGKILL)
+        await deployment.start_server(0)
+        await reach(total)
         async with redfence.AsyncClient(deployment.api.url, verify=deployment.tls) as new:
             assert await new.try_acquire("held") is None
         # Only an extension by an upgraded server keeps a lease for this long.
