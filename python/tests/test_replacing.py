@@ -33,6 +33,7 @@ def claim(rf, model):
 def replace(request, rf, model):
     """Replaces the value of "k", and returns the answer. A refused result is tried again under the same claim."""
     claims = []
+    read = set()
 
     def call(text, **options):
         version = rf.memory.raw.read("k").version
@@ -41,10 +42,12 @@ def replace(request, rf, model):
         if not claims:
             rf.tasks("q").add(str(version))
             claims.append(model.call("task_claim", queue="q")["claim_id"])
-        if request.param == "result":
-            model.call("memory_read", key="k", claim_id=claims[0], max_bytes=100)
-        else:
+        if request.param != "result":
             options["expected_version"] = version
+        elif (claims[0], version) not in read:
+            # Only once, because a short read of a value that was shown whole counts as a new beginning.
+            read.add((claims[0], version))
+            model.call("memory_read", key="k", claim_id=claims[0], max_bytes=100)
         answer = model.call("task_complete", claim_id=claims[0], results=[{"key": "k", "value": text, **options}])
         if "completed" in answer:
             claims.clear()
