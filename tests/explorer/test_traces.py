@@ -121,6 +121,11 @@ def test_the_controls_stay_under_the_finger_on_a_phone(page, origin):
         assert_step_visible(page, step)
     screenshot(page, "phone")
 
+    page.goto(f"{origin}/tour/late-deletion")
+    slider = page.locator(".slider").bounding_box()
+    point = [slider["x"] + slider["width"] / 2, slider["y"] + slider["height"] / 2]
+    assert page.evaluate("([x, y]) => document.elementFromPoint(x, y).matches('.slider')", point)
+
 
 def test_the_arrow_keys_step_after_a_click_in_a_wide_diagram(page, origin):
     page.set_viewport_size({"width": 1280, "height": 800})

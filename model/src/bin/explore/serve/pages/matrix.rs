@@ -121,7 +121,7 @@ fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
                     (scenario.name)
                 }
                 @if scenario.size == Size::Full { small { " long" } }
-                span class="shows" { (scenario.shows) }
+                span class="shows" { (super::prose(scenario.shows)) }
             }
             @for column in COLUMNS {
                 td { @match expectation(column) {
