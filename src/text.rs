@@ -45,6 +45,23 @@ pub fn read(path: &Path) -> io::Result<String> {
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 
+/// Refuses a PEM text of which a parser has `found` fewer certificates than begin in it. Parsers skip a certificate
+/// whose first line has anything before it.
+///
+/// # Errors
+/// The cause, as the end of a sentence about the text.
+pub fn check_certificate_count(pem: &[u8], found: usize) -> Result<(), &'static str> {
+    let pem = String::from_utf8_lossy(pem);
+    let begins = |line: &&str| !line.starts_with('#') && line.contains("-----BEGIN CERTIFICATE-----");
+    if pem.lines().filter(begins).count() > found {
+        return Err(
+            "has a BEGIN CERTIFICATE that does not start its line; remove the spaces or the byte order mark \
+                    before it, or add a line break",
+        );
+    }
+    Ok(())
+}
+
 fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }

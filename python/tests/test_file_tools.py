@@ -72,6 +72,15 @@ def test_the_options_of_edit(command, project):
     assert file.read_bytes() == "\ufeff".encode()
 
 
+def test_edit_passes_another_encoding_only_as_bytes(command, project):
+    file = project / "notes"
+    file.write_bytes(latin := "café\nold\n".encode("latin-1"))
+    refused = command("edit", "notes", "--", "grep", "-v", "old")
+    assert (refused.returncode, file.read_bytes()) == (1, latin) and "UTF-8" in refused.stderr
+    command("edit", "notes", "--bytes", "--", "head", "-n", "1").check_returncode()
+    assert file.read_bytes() == "café\n".encode("latin-1")
+
+
 def test_edit_waits_for_every_holder_but_an_enclosing_run(command, options, project):
     edit = ["edit", "notes", "--timeout=100ms", "--", "echo", "a"]
     command("run", project / "notes", "--", binary(), options[0], *edit).check_returncode()

@@ -49,13 +49,10 @@ impl Tls {
 
 fn certificates(what: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match read {
-        // The parser would skip that certificate.
-        _ if String::from_utf8_lossy(pem).contains("\u{feff}-----BEGIN") => {
-            Err(format!("{what} has a byte order mark before a certificate; remove it"))
-        }
-        Ok(read) if read.is_empty() => Err(format!("{what} holds no certificate in PEM")),
-        Ok(read) => Ok(read),
-        Err(_) => Err(format!("{what} cannot be read: invalid PEM")),
+    let read = read.map_err(|_| format!("{what} cannot be read: invalid PEM"))?;
+    crate::text::check_certificate_count(pem, read.len()).map_err(|why| format!("{what} {why}"))?;
+    if read.is_empty() {
+        return Err(format!("{what} holds no certificate in PEM"));
     }
+    Ok(read)
 }

@@ -31,7 +31,9 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
 #[cfg(any(unix, feature = "serve"))]
 pub(crate) fn bytes(text: &str) -> Result<usize, String> {
     let size = text.trim().parse::<bytesize::ByteSize>().ok();
-    let bytes = size.and_then(|size| usize::try_from(size.as_u64()).ok());
+    // The parser saturates instead of reporting an overflow.
+    let count = size.map(|size| size.as_u64()).filter(|count| *count < u64::MAX);
+    let bytes = count.and_then(|count| usize::try_from(count).ok());
     bytes.ok_or_else(|| "use a number of bytes, or a size such as 16MiB".to_owned())
 }
 

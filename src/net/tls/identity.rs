@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_inside_a_chain_loses_no_certificate() {
+    fn concatenated_files_lose_no_certificate_silently() {
         let folder = tempfile::tempdir().unwrap();
         let own = Issued::authority("client", &[]);
         let path = Certificates::write(folder.path(), &own, &own).authority;
@@ -112,8 +112,12 @@ mod tests {
         std::fs::write(&path, &chain).unwrap();
         let from_file = Tls { authority_file: Some(path), ..Tls::default() }.load().unwrap();
         assert_eq!(from_file.authorities().unwrap().unwrap().len(), 2);
-        let given = Tls { authority: Some(chain.into_bytes()), ..Tls::default() };
-        assert!(given.authorities().unwrap_err().contains("byte order mark"));
+        let one = chain.split('\u{feff}').nth(1).unwrap();
+        for joint in ["\n\u{feff}", "\n  ", ""] {
+            let pem = format!("{}{joint}{one}", one.trim_end());
+            let given = Tls { authority: Some(pem.into_bytes()), ..Tls::default() };
+            assert!(given.authorities().unwrap_err().contains("does not start its line"), "{joint:?}");
+        }
     }
 
     #[test]

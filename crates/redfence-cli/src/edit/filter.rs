@@ -18,7 +18,7 @@ pub(super) async fn apply(
     in_place: &InPlaceCheck<'_>,
     old: Vec<u8>,
 ) -> Result<Vec<u8>, Failure> {
-    let text = TextFormat::decode(&old).ok().filter(|_| !args.bytes);
+    let text = if args.bytes { None } else { Some(decode(&old)?) };
     let input = text.as_ref().map_or(&old[..], |(text, _)| text.as_bytes());
     in_place.before_run(&old);
     let Run { mut output, has_ignored_input } = command::run(args, lock_name, input).await?;
@@ -63,6 +63,17 @@ pub(super) async fn apply(
         )
         .next("to replace a text with other bytes, pass --bytes")),
     }
+}
+
+/// A command that expects UTF-8 would drop or replace what it cannot read.
+fn decode(bytes: &[u8]) -> Result<(String, TextFormat), Failure> {
+    TextFormat::decode(bytes).map_err(|_| {
+        Failure::new(
+            Exit::Mismatch,
+            "the file is not a text in UTF-8, or in UTF-16 with a byte order mark, so nothing was written",
+        )
+        .next("save it as UTF-8; or, if the command can read the file as it is, pass --bytes")
+    })
 }
 
 fn json_error(bytes: &[u8]) -> Option<serde_json::Error> {

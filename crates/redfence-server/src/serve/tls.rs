@@ -42,9 +42,12 @@ impl Certificate {
     fn read(&self) -> Result<CertifiedKey, Box<dyn Error>> {
         let text =
             |what, path| redfence::text::read(path).map_err(|error| format!("the {what} file: {error}"));
-        let (chain, key) = (text("certificate", &self.chain)?, text("key", &self.key)?);
-        let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
+        let pem = text("certificate", &self.chain)?;
+        let key = text("key", &self.key)?;
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("no valid PEM certificate chain")?;
+        redfence::text::check_certificate_count(pem.as_bytes(), chain.len())
+            .map_err(|why| format!("the certificate file {why}"))?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).or(Err("no unencrypted PEM private key"))?;
         Ok(CertifiedKey::from_der(chain, key, &provider())?)
     }
