@@ -6,6 +6,8 @@ use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::ExtendError;
 use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome};
+use redfence_proto::node::keys::NODE_RECORD;
+use redfence_proto::node::lua::Script;
 
 use crate::live::checker::{TtlBounds, count_extensions, count_releases, nodes_holding};
 use crate::live::child;
@@ -282,4 +284,32 @@ async fn b45b_a_stale_holder_does_not_prolong_its_successors_lock() {
     assert_eq!(ttl_bounds.check(&nodes, NAME), 3);
     assert!(next.is_held() && next.token() > stale.token());
     assert!(SystemClock::default().now() > stale.valid_until());
+}
+
+/// `WAIT` covers only the writes of its own connection, so an extension that writes nothing would count without a replica.
+#[live(multi_thread)]
+async fn extensions_within_one_millisecond_each_write_their_ttl() {
+    const REPEATS: u64 = 200;
+    let nodes = Cluster::start(3);
+    let client = locks(&nodes);
+    let _guard =
+        client.lock(NAME).auto_extend(false).ttl(LONG_TTL).acquire().await.expect("the lock is free");
+    wait_for_all_nodes(&client).await;
+    let owner = nodes[0].get(NAME).expect("the key");
+    for script in [Script::Renew, Script::RenewMany] {
+        let mut pipeline = redis::pipe();
+        for _ in 0..REPEATS {
+            pipeline.cmd("EVAL").arg((
+                script.text(),
+                2,
+                NAME,
+                NODE_RECORD,
+                &owner,
+                2 * LONG_TTL.as_millis() as u64,
+            ));
+        }
+        let before = nodes[0].calls("pexpire");
+        pipeline.exec(&mut nodes[0].connection()).expect("the script runs");
+        assert!(nodes[0].calls("pexpire") - before >= REPEATS, "{script:?}");
+    }
 }

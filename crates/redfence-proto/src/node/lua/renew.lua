@@ -7,7 +7,8 @@ if not record[1] then return {-1} end
 local holder, left, ttl = redis.call('GET', KEYS[1]), redis.call('PTTL', KEYS[1]), tonumber(ARGV[2])
 if holder ~= ARGV[1] then return holder and {0, 0, left, 0} or {0} end
 if ttl > 1 then
-  if left < ttl then
+  -- An equal TTL is written too, because WAIT covers only the writes of its own connection.
+  if left <= ttl then
     redis.call('PEXPIRE', KEYS[1], ARGV[2])
     left = ttl
   end

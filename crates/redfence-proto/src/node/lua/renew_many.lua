@@ -15,7 +15,7 @@ for i = 1, n do
   elseif holders[i] ~= ARGV[i] then
     answer = type(holders[i]) == 'string' and {0, 0, left, 0} or left == -2 and {0} or -3
   else
-    if left < ttl then redis.call('PEXPIRE', KEYS[i], ARGV[n + 1]) end
+    if left <= ttl then redis.call('PEXPIRE', KEYS[i], ARGV[n + 1]) end
     if left > ttl then answer = string.format('%.0f', left) .. ' ' .. record[1] end
     entries[size + 1], entries[size + 2], size = '0', KEYS[i], size + 2
   end
