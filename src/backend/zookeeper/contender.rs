@@ -11,6 +11,7 @@ use std::time::Duration;
 use zookeeper_client::{Acls, CreateMode, Error, Stat};
 
 use super::errors::is_connection_loss;
+use super::path_budget::{MAX_PATH_BYTES, PathShare};
 use super::session::{Session, retry_on_connection_loss};
 use super::sessions::Sessions;
 use super::znodes::{Znode, in_order};
@@ -33,6 +34,8 @@ pub(crate) struct ZooKeeperContender {
     session: OnceLock<Arc<Session>>,
     /// The znode's path, once it is known.
     path: OnceLock<String>,
+    /// Given back when the znode is deleted, or this contender is dropped.
+    path_share: Mutex<Option<PathShare>>,
     /// The znode's data once it has a label. Each renewal writes it again.
     labeled_value: OnceLock<String>,
     /// The predecessor's path when the znode was created, which saves `wait_until_first` its first read.
@@ -56,12 +59,37 @@ impl ZooKeeperContender {
     pub(super) fn new(sessions: Arc<Sessions>, queue_path: String, owner: Owner, ttl: Ttl) -> Self {
         let owner = owner.to_string();
         let (session, path, predecessor) = (OnceLock::new(), OnceLock::new(), Mutex::default());
-        Self { sessions, queue_path, owner, ttl, session, path, labeled_value: OnceLock::new(), predecessor }
+        Self {
+            sessions,
+            queue_path,
+            owner,
+            ttl,
+            session,
+            path,
+            path_share: Mutex::default(),
+            labeled_value: OnceLock::new(),
+            predecessor,
+        }
     }
 
     /// The session that owns the znode.
     fn session(&self) -> Result<&Arc<Session>, QueueError> {
         self.session.get().ok_or(QueueError::Gone)
+    }
+
+    /// Counts the znode's path against its session's limit.
+    fn reserve_path(&self, session: &Session) -> Result<(), QueueError> {
+        let path = format!("{}/{}-{}", self.sessions.absolute(&self.queue_path), self.owner, i32::MAX);
+        let Some(share) = session.paths.reserve(&path) else {
+            let why = format!(
+                "the paths of one session's locks would exceed {} MiB, and ZooKeeper could then fail to restart; \
+                 hold fewer locks at once, or use shorter names",
+                MAX_PATH_BYTES >> 20
+            );
+            return Err(self.sessions.report_for_all(NodeError::Unsupported(why)));
+        };
+        *self.path_share.lock().unwrap_or_else(PoisonError::into_inner) = Some(share);
+        Ok(())
     }
 
     /// Creates the znode, and the folders above it where they are missing.
@@ -241,6 +269,7 @@ impl Contender for ZooKeeperContender {
             }
         }
         let session = self.session.get_or_init(|| session);
+        self.reserve_path(session)?;
         let stat = match self.create(session, deadline).await {
             Ok(stat) => stat,
             Err(error) => return Err(self.enter_error(session, error, deadline).await),
@@ -253,6 +282,14 @@ impl Contender for ZooKeeperContender {
             Err(error) => return Err(self.enter_error(session, error, deadline).await),
         };
         let position = znodes.iter().position(|znode| znode.owner == self.owner).ok_or(QueueError::Gone)?;
+        if !znodes[position].is_ordered() {
+            self.leave().await?;
+            let path = self.sessions.absolute(&self.queue_path);
+            let why = format!(
+                "the sequence numbers of {path:?} are used up; delete that znode once nobody holds the lock"
+            );
+            return Err(self.sessions.report_for_all(NodeError::Damaged(why)));
+        }
         if position > 0 && mode == WaitMode::OnlyIfFree {
             // Another client entered the queue after our listing.
             self.leave().await?;
@@ -345,11 +382,13 @@ impl Contender for ZooKeeperContender {
                 reply => reply,
             }
         };
-        match self.sessions.within(deadline, deleted).await {
-            Ok(()) => Ok(true),
-            Err(Error::NoNode) => Ok(false),
-            Err(error) => Err(self.error(session, error, deadline).await),
-        }
+        let was_there = match self.sessions.within(deadline, deleted).await {
+            Ok(()) => true,
+            Err(Error::NoNode) => false,
+            Err(error) => return Err(self.error(session, error, deadline).await),
+        };
+        *self.path_share.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        Ok(was_there)
     }
 
     async fn clean_up(&self) {}

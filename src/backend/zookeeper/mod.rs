@@ -14,6 +14,7 @@ mod connect;
 mod contender;
 mod errors;
 mod lookup;
+mod path_budget;
 mod pool;
 mod session;
 mod sessions;

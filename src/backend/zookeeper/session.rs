@@ -8,6 +8,7 @@ use zookeeper_client::{Acls, Client, CreateMode, Error, SessionState};
 
 use super::errors::is_connection_loss;
 use super::lookup::Members;
+use super::path_budget::PathBudget;
 use super::timeouts::Negotiated;
 
 /// One session. It is closed when nobody uses it any more, and its znodes go with it.
@@ -19,6 +20,7 @@ pub(super) struct Session {
     root: Client,
     class: Duration,
     pub(super) members: Members,
+    pub(super) paths: PathBudget,
     /// Counts the replies to reads, which tells a busy connection from a dead one.
     replies: AtomicUsize,
     /// A request has failed since the last reply to a read.
@@ -36,6 +38,7 @@ impl Session {
             root,
             class,
             members,
+            paths: PathBudget::new(),
             replies: AtomicUsize::new(0),
             has_failed: AtomicBool::new(false),
         })

@@ -8,6 +8,14 @@ pub(super) struct Znode {
     sequence: i32,
 }
 
+impl Znode {
+    /// Whether its number orders it. A parent's counter stops at the maximum, or with concurrent creations passes it,
+    /// and later children then share their numbers.
+    pub(super) fn is_ordered(&self) -> bool {
+        (0..i32::MAX).contains(&self.sequence)
+    }
+}
+
 /// The znodes of a queue, starting with the holder. Children without a sequence number are ignored.
 pub(super) fn in_order(queue_path: &str, names: Vec<String>) -> Vec<Znode> {
     let mut znodes: Vec<_> = names
@@ -17,11 +25,7 @@ pub(super) fn in_order(queue_path: &str, names: Vec<String>) -> Vec<Znode> {
             Some(Znode { path: format!("{queue_path}/{name}"), owner: owner.to_owned(), sequence })
         })
         .collect();
-    // Sequence numbers wrap to negative values. Those in one queue are close together, so sort by wrapping
-    // distance.
-    if let Some(anchor) = znodes.first().map(|znode| znode.sequence) {
-        znodes.sort_unstable_by_key(|znode| znode.sequence.wrapping_sub(anchor));
-    }
+    znodes.sort_unstable_by_key(|znode| znode.sequence.cast_unsigned());
     znodes
 }
 
@@ -47,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_is_in_order_of_its_sequence_numbers_over_their_overflow() {
+    fn a_queue_is_in_order_of_its_sequence_numbers_until_they_are_exhausted() {
         let names = ["c--2147483648", "x", "b-2147483647", "y-z", "a-2147483646", "d--2147483647"];
         let owners = |names: Vec<String>| {
             in_order("/f", names).into_iter().map(|znode| znode.owner).collect::<Vec<_>>().concat()
@@ -59,6 +63,8 @@ mod tests {
             list.rotate_left(rotation);
             assert_eq!(owners(list), "abcd", "rotated by {rotation}");
         }
+        let znodes = in_order("/f", names.map(str::to_owned).into());
+        assert_eq!(znodes.iter().map(Znode::is_ordered).collect::<Vec<_>>(), [true, false, false, false]);
     }
 
     #[test]
