@@ -86,8 +86,8 @@ fn classify_sqlstate(code: &str) -> Option<ErrorClass> {
         // Permanent errors in otherwise transient classes: a deferred constraint, a setting that cannot be
         // changed, an uncommitted enum value, and a dropped database.
         "40002" | "55P02" | "55P04" | "57P04" => ErrorClass::Permanent,
-        // An I/O error, a read-only server (as during a failover), and an idle transaction's timeout.
-        "58030" | "25006" | "25P03" => ErrorClass::Transient,
+        // An I/O error, a read-only server (as during a failover), and the timeouts of a transaction.
+        "58030" | "25006" | "25P03" | "25P04" => ErrorClass::Transient,
         _ => match code.get(..2) {
             Some("28") => ErrorClass::Denied,
             // Connection errors, serialization failures and deadlocks, insufficient resources, unavailable
@@ -129,7 +129,7 @@ mod tests {
             (Some(Denied), "28000 28P01 42501"),
             (
                 Some(Transient),
-                "08000 08006 08P01 40001 40P01 53100 53200 53300 55P03 55006 57014 57P01 57P02 57P03 58030",
+                "08000 08006 08P01 25P04 40001 40P01 53100 53200 53300 55P03 55006 57014 57P01 57P02 57P03 58030",
             ),
             (Some(Permanent), "22P02 23505 3D000 3F000 42P01 42883 40002 55P02 57P04 58P01 XX000 XX001 ?"),
             (Some(Transient), "25006 25P03"),
