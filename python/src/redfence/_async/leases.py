@@ -388,9 +388,11 @@ class AsyncLocks:
                     lock = AsyncLock(self._client, resource, wait=left, **terms)
                     with hold.acquiring():
                         leases[resource] = await held.enter_async_context(_member(lock))
+                    # The oldest lease is the first to be lost in an outage. The others are checked at the end.
+                    next(iter(leases.values())).check()
+                if not granted:
                     for lease in leases.values():
                         lease.check()
-                if not granted:
                     await hold.store(leases.values())
                 # All releases begin together, so that a slow one does not make the next lease expire.
                 for lease in leases.values():

@@ -237,9 +237,14 @@ class AsyncMemory(AsyncValues[T]):
             answer = await self._transport.call_again("POST", path("search"), json=body, read_only=True)
             page = answer.json()
             items.update((item.key, self._hit(item)) for item in self._items(page))
-            offset += len(page["items"])
             if not page["more"]:
                 break
+            # The store would read every earlier page again to skip it.
+            if "next" in page:
+                body["after"] = page["next"]
+                offset = 0
+            else:
+                offset += len(page["items"])
         return list(items.values())
 
     async def keys(self, prefix: str = "", *, after: str | None = None, page_size: int = 1000) -> AsyncIterator[str]:

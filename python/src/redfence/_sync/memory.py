@@ -239,9 +239,14 @@ class Memory(Values[T]):
             answer = self._transport.call_again("POST", path("search"), json=body, read_only=True)
             page = answer.json()
             items.update((item.key, self._hit(item)) for item in self._items(page))
-            offset += len(page["items"])
             if not page["more"]:
                 break
+            # The store would read every earlier page again to skip it.
+            if "next" in page:
+                body["after"] = page["next"]
+                offset = 0
+            else:
+                offset += len(page["items"])
         return list(items.values())
 
     def keys(self, prefix: str = "", *, after: str | None = None, page_size: int = 1000) -> Iterator[str]:

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -40,8 +41,16 @@ pub struct Filter {
 
 #[derive(Clone, PartialEq, Debug)]
 pub(in crate::memory) enum Predicate {
-    OneOf { values: Vec<Value>, negated: bool },
-    Compare { bound: Value, ordering: Ordering, inclusive: bool },
+    /// The values are in the order of their [`digest`].
+    OneOf {
+        values: Vec<Value>,
+        negated: bool,
+    },
+    Compare {
+        bound: Value,
+        ordering: Ordering,
+        inclusive: bool,
+    },
 }
 
 /// Serializes each condition as the arguments of [`Filter::and`].
@@ -105,7 +114,8 @@ impl Filter {
             |problem: &str| Err(invalid(format!("filter operator {operator:?} {problem}")));
         let predicate = match (operator, operand) {
             ("$eq" | "$ne", value) => Predicate::OneOf { values: vec![value], negated: operator == "$ne" },
-            ("$in" | "$nin", Value::Array(values)) => {
+            ("$in" | "$nin", Value::Array(mut values)) => {
+                values.sort_by_cached_key(digest);
                 Predicate::OneOf { values, negated: operator == "$nin" }
             }
             ("$in" | "$nin", _) => return invalid_operator("requires an array"),
@@ -142,11 +152,37 @@ impl Filter {
 impl Predicate {
     fn holds(&self, field: &Value) -> bool {
         match self {
-            Self::OneOf { values, negated } => values.iter().any(|value| equal(field, value)) != *negated,
+            Self::OneOf { values, negated } => contains(values, field) != *negated,
             Self::Compare { bound, ordering, inclusive } => {
                 compare(field, bound).is_some_and(|order| order == *ordering || (*inclusive && order.is_eq()))
             }
         }
+    }
+}
+
+fn contains(sorted: &[Value], field: &Value) -> bool {
+    if let [only] = sorted {
+        return equal(field, only);
+    }
+    let wanted = digest(field);
+    let first = sorted.partition_point(|value| digest(value) < wanted);
+    sorted[first..].iter().take_while(|value| digest(value) == wanted).any(|value| equal(field, value))
+}
+
+/// A hash that is the same for [`equal`] values.
+fn digest(value: &Value) -> u64 {
+    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+    match value {
+        // The sum turns -0 into 0.
+        Value::Number(number) => hasher.hash_one(number.as_f64().map(|number| (number + 0.0).to_bits())),
+        Value::Array(elements) => {
+            elements.iter().fold(0, |all, element| hasher.hash_one((all, digest(element))))
+        }
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| hasher.hash_one((name, digest(value))))
+            .fold(0, u64::wrapping_add),
+        _ => hasher.hash_one(value),
     }
 }
 
@@ -211,5 +247,26 @@ impl<'de> Visitor<'de> for FieldFinder<'_> {
             }
         }
         Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_list_matches_by_json_equality() {
+        let listed =
+            [json!(1), json!(0), json!("1"), json!([2, {"a": 3, "b": 4}]), json!(null), json!(u64::MAX)];
+        let filter = Filter::parse(&json!({ "id": { "$in": listed } })).unwrap();
+        let matches = |id: &str| filter.matches(format!(r#"{{"id": {id}}}"#).as_bytes());
+        for id in ["1.0", "-0.0", r#""1""#, r#"[2.0, {"b": 4, "a": 3.0}]"#, "null", "18446744073709551615"] {
+            assert!(matches(id), "{id}");
+        }
+        for id in ["2", "true", r#""0""#, r#"[{"a": 3, "b": 4}, 2]"#, "18446744073709551614"] {
+            assert!(!matches(id), "{id}");
+        }
     }
 }
