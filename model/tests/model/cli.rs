@@ -155,6 +155,11 @@ fn a_trace_file_is_printed_and_drawn_and_an_invalid_one_exits_with_2() {
     assert_eq!(drawn, committed, "a file is drawn as the model's own trace is");
 
     let original = std::fs::read_to_string(file).expect("a file");
+    let colored = temp_path("colored");
+    std::fs::write(&colored, original.replace("WIPE", "\\u001b[31mWIPE")).expect("written");
+    let printed = text(&explore(&["draw", &colored]).stdout);
+    assert!(printed.contains("[31mWIPE") && !printed.contains('\u{1b}'), "{printed}");
+
     let out_of_range = original.replacen("\"sent\": 1", "\"sent\": 99", 1);
     let bad = [
         ("no-json", "}", "not JSON"),

@@ -25,7 +25,8 @@ pub(super) async fn apply(
     if has_ignored_input {
         let next = format!(
             "it must read the old content from stdin, and print the new one; for a command that changes the file \
-             in place, use redfence run {lock_name:?} -- COMMAND"
+             in place, use redfence run {} -- COMMAND",
+            crate::output::shell_word(lock_name)
         );
         let what = "the command read none of its input, so its output was not written; any change that it made \
                     to the file itself remains";

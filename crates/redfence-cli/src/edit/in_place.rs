@@ -36,8 +36,8 @@ impl<'a> InPlaceCheck<'a> {
         if !is_repetition {
             note!(
                 "warning: an argument of the command names the file, and edit replaces the file with what the command \
-                 prints; for a command that changes it in place, use redfence run {:?} -- COMMAND",
-                self.path
+                 prints; for a command that changes it in place, use redfence run {} -- COMMAND",
+                crate::output::shell_word(self.path)
             );
         }
         if content.is_empty() {

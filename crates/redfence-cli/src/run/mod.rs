@@ -255,7 +255,8 @@ async fn name_readers(mut failure: Failure, locks: &DistributedLock, args: &RunA
         && (args.write || readers.locks().len() == MAX_READERS as usize)
         && let Some(lock) = readers.locks().first()
     {
-        let next = format!("wait longer (--timeout 30s); to see who reads, run redfence status {lock:?}");
+        let lock = crate::output::shell_word(lock);
+        let next = format!("wait longer (--timeout 30s); to see who reads, run redfence status {lock}");
         failure = failure.note(readers.to_string()).next(next);
     }
     match args.is_nested_read {

@@ -29,7 +29,8 @@ pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallib
         match describe_holder(locks, lock_name).await {
             Some(holder) => note!("waiting for the lock, which is held by {holder}"),
             None => {
-                note!("waiting for the lock; to see who holds it, run redfence status {lock_name:?}{permits}")
+                let lock_name = crate::output::shell_word(lock_name);
+                note!("waiting for the lock; to see who holds it, run redfence status {lock_name}{permits}")
             }
         }
     }

@@ -163,10 +163,10 @@ fn a_nested_reader_does_not_wait_behind_a_writer() {
 #[test]
 fn the_error_of_a_refused_writer_names_the_readers_lock() {
     let jobs = Jobs::new();
-    let _reader = jobs.start("a", &["r", "--read"]);
+    let _reader = jobs.start("a", &["$r", "--read"]);
     jobs.log(1);
-    let refused = jobs.nodes.redfence(&["run", "r", "--write", "--nowait", "--", "true"]);
-    refused.expect(75).expect_stderr("run redfence status \"r/reader-");
+    let refused = jobs.nodes.redfence(&["run", "$r", "--write", "--nowait", "--", "true"]);
+    refused.expect(75).expect_stderr("run redfence status '$r/reader-");
 }
 
 #[test]

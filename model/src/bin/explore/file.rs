@@ -19,7 +19,8 @@ pub(crate) fn read(path: &Path) -> Result<Trace, String> {
 }
 
 fn parse(text: &str) -> Result<Trace, String> {
-    let document: Value = serde_json::from_str(text).map_err(|error| format!("not JSON: {error}"))?;
+    let mut document: Value = serde_json::from_str(text).map_err(|error| format!("not JSON: {error}"))?;
+    replace_control_characters(&mut document);
     match document.get("schema").and_then(Value::as_str) {
         Some(SCHEMA) => {}
         Some(other) => {
@@ -33,8 +34,18 @@ fn parse(text: &str) -> Result<Trace, String> {
             ));
         }
     }
-    let trace = Trace::from_json(text).map_err(|error| format!("not a trace: {error}"))?;
+    let trace = Trace::from_json(&document.to_string()).map_err(|error| format!("not a trace: {error}"))?;
     check(&trace).map(|()| trace)
+}
+
+/// A terminal would obey them, and XML forbids them.
+fn replace_control_characters(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace(char::is_control, "\u{fffd}"),
+        Value::Array(elements) => elements.iter_mut().for_each(replace_control_characters),
+        Value::Object(fields) => fields.values_mut().for_each(replace_control_characters),
+        _ => {}
+    }
 }
 
 /// Checks that steps are numbered from 1, and that messages refer only to existing steps.

@@ -9,9 +9,10 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(super) fn checked_wait(wait_ms: u64) -> Result<Duration, Problem> {
     match Duration::from_millis(wait_ms) {
-        wait if wait > MAX_WAIT => {
-            Err(Problem::invalid(format_args!("wait_ms: at most {}", MAX_WAIT.as_millis())))
-        }
+        wait if wait > MAX_WAIT => Err(Problem::invalid(format_args!(
+            "wait_ms: at most {} ms, not {wait_ms} ms",
+            MAX_WAIT.as_millis()
+        ))),
         wait => Ok(wait),
     }
 }
@@ -19,7 +20,10 @@ pub(super) fn checked_wait(wait_ms: u64) -> Result<Duration, Problem> {
 pub(super) fn checked_duration(field: &str, given_ms: u64, max: Duration) -> Result<Duration, Problem> {
     match (1..=millis(max)).contains(&given_ms) {
         true => Ok(Duration::from_millis(given_ms)),
-        false => Err(Problem::invalid(format_args!("{field}: this server allows 1 to {}", millis(max)))),
+        false => Err(Problem::invalid(format_args!(
+            "{field}: this server allows 1 to {} ms, not {given_ms} ms",
+            millis(max)
+        ))),
     }
 }
 
