@@ -84,3 +84,24 @@ async fn one_encoded_password_serves_all_members(_: ServiceKind) {
     let refused = client_with_first_scheme("https").try_acquire(NAME).await.map(drop).expect_err("no user");
     assert!(refused.to_string().contains("user name is empty"), "{refused}");
 }
+
+#[live(multi_thread, on = [ZooKeeper])]
+async fn a_session_holds_no_more_paths_than_zookeeper_can_log(kind: ServiceKind) {
+    let service = Service::start(kind, 1);
+    let locks = service.locks();
+    // Each space takes three bytes of a path.
+    let acquire =
+        async |number: usize| locks.lock(&format!("{number}{}x", " ".repeat(1_000))).try_acquire().await;
+    let mut guards = Vec::new();
+    let refusal = loop {
+        assert!(guards.len() < 700, "2 MiB of paths were accepted");
+        match acquire(guards.len()).await {
+            Ok(guard) => guards.push(guard),
+            Err(error) => break error,
+        }
+    };
+    assert!(!refusal.is_retryable() && format!("{refusal:?}").contains("1 MiB"), "{refusal:?}");
+    assert!(guards.len() > 300, "{}", guards.len());
+    guards.pop().expect("a guard").release().await;
+    release(acquire(guards.len()).await.expect("a release has made room")).await;
+}
