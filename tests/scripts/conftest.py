@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from harness.programs import CHECKOUT
 
-UTILITIES = "awk bash cat cut dirname env fold grep ln mkdir mktemp rm sed tee touch true".split()
+UTILITIES = "awk bash cat cut dirname env fold grep ln mkdir mktemp rm sed sort tee touch true".split()
 
 
 class Machine:
