@@ -1,37 +1,14 @@
 //! Conversions between entries and columns.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 
 use serde_json::Value;
-use serde_json::value::RawValue;
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 
 use super::encoding::escaped;
 use crate::memory::store::entry::{Metadata, with_source};
-use crate::memory::store::search::filter::MAX_DEPTH;
 use crate::memory::{Entry, Read, is_reserved, searchable_text};
-
-/// The column that filters examine; null unless the value is a JSON object.
-pub(super) fn document(key: &str, value: &[u8]) -> Option<String> {
-    if is_reserved(key) || !value.trim_ascii_start().starts_with(b"{") {
-        return None;
-    }
-    decode(str::from_utf8(value).ok()?, MAX_DEPTH).map(|json| json.to_string())
-}
-
-/// Parses JSON and escapes its strings. A field that cannot be decoded, such as a lone surrogate, becomes a
-/// placeholder that no filter operand equals, so that filters still work on the other fields.
-fn decode(json: &str, depth: usize) -> Option<Value> {
-    if let Ok(value) = serde_json::from_str(json) {
-        return Some(escaped_json(value));
-    }
-    let depth = depth.checked_sub(1)?;
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
-    let field = |raw: &RawValue| decode(raw.get(), depth).unwrap_or_else(|| Value::from(vec!["\u{1}"]));
-    Some(fields.into_iter().map(|(name, raw)| (escaped(name), field(raw))).collect())
-}
 
 /// The column that text search examines.
 pub(super) fn words(key: &str, value: &[u8]) -> Option<Vec<u8>> {

@@ -3,7 +3,8 @@
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 
-use super::columns::{document, get, words};
+use super::columns::{get, words};
+use super::document::document;
 use super::fault::SideEffect;
 use super::transport::{Params, Transport};
 use crate::memory::builtin::batch::{PutKind, ValidatedCommit, ValidatedPut};

@@ -14,6 +14,7 @@ mod commit;
 pub(in crate::memory) mod creation;
 mod damage;
 mod definitions;
+mod document;
 mod encoding;
 mod fault;
 mod functions;

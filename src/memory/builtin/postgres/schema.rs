@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
-use super::columns::{document, words};
+use super::columns::{words};
+use super::document::document;
 use super::definitions::{MIGRATIONS, function_names};
 use super::encoding::KeyEncoding;
 use super::fault::{SideEffect, convert_error};

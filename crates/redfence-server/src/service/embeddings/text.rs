@@ -5,11 +5,17 @@ pub(super) const MAX_PIECES: usize = 32;
 
 /// `None` for binary data, and for a value without a letter, such as a counter.
 pub(super) fn text_of(value: &[u8]) -> Option<String> {
-    let text = match serde_json::from_slice(value) {
-        Ok(serde_json::Value::String(text)) => text,
-        // This decodes the escapes that Python writes for all letters outside ASCII.
-        Ok(document) => document.to_string(),
-        Err(_) => str::from_utf8(value).ok()?.to_owned(),
-    };
+    let raw = str::from_utf8(value).ok()?;
+    let decoded = serde_json::from_str::<String>(raw).ok().or_else(|| without_escapes(raw));
+    let text = decoded.unwrap_or_else(|| raw.to_owned());
     text.contains(char::is_alphabetic).then_some(text)
+}
+
+/// Decodes the escapes that Python writes for all letters outside ASCII. `None` unless the text is JSON.
+fn without_escapes(json: &str) -> Option<String> {
+    let mut input = serde_json::Deserializer::from_str(json);
+    let mut output = serde_json::Serializer::new(Vec::new());
+    serde_transcode::transcode(&mut input, &mut output).ok()?;
+    input.end().ok()?;
+    String::from_utf8(output.into_inner()).ok()
 }
