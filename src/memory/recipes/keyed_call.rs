@@ -44,18 +44,14 @@ impl KeyedCall {
     }
 
     /// The receipt, with what the call's transaction must record in it.
-    pub(super) fn record(
-        &self,
-        outcome: &impl Serialize,
-        payload: &[u8],
-    ) -> Result<(&Receipt, Record), FormError> {
+    pub(super) fn record(&self, outcome: &impl Serialize) -> Result<(&Receipt, Record), FormError> {
         let stored = Stored { format: FormatVersion, request: self.request.simple().to_string(), outcome };
-        let encoded = encode_with_payload(&stored, payload)?;
+        let encoded = encode_with_payload(&stored, &[])?;
         debug_assert!(encoded.starts_with(OUTCOME_PREFIX));
         Ok((&self.receipt, Record::Outcome(encoded)))
     }
 
-    /// The recorded outcome and payload, or `None` if they belong to a different request.
+    /// The recorded outcome, and the payload that an older receipt holds. `None` if they belong to another request.
     pub(super) fn replay<T: DeserializeOwned>(
         &self,
         value: &[u8],

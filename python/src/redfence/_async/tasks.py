@@ -215,7 +215,8 @@ class AsyncTasks:
         at `None` drains its queue, unless `respect_backoff` is set.
 
         In an `async with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
-        its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
+        its `idempotency_key` extends the first claim; if that has ended, its `held` is false, and its payload can be
+        empty.
         """
         ms = milliseconds("lease", lease)
         poll = AsyncLongPoll(self.transport, wait, idempotency_key)
@@ -247,7 +248,11 @@ class AsyncTasks:
             withdraw = partial(cleanup.withdraw_claim, self.transport.endpoint, path("tasks", self.name), body)
             answer = await poll.send(path("tasks", self.name, "claim"), body, withdraw)
             if answer.status_code != 204:
-                return AsyncClaim(self, answer.json(), poll.sent, ms, max_hold)
+                claimed = answer.json()
+                # The reply to the first send was lost, and its claim has ended since.
+                if claimed.get("ended") and not poll.has_callers_key:
+                    continue
+                return AsyncClaim(self, claimed, poll.sent, ms, max_hold)
             if not await poll.continues():
                 return None
 

@@ -76,7 +76,7 @@ async fn commit(memory: &SharedMemory, key: &str, batch: &mut Vec<PendingCall>) 
         let mut positions = Vec::new();
         for (position, (pending, outcome)) in batch.iter().zip(&outcomes).enumerate() {
             if let Some(keyed) = &pending.keyed {
-                receipts.push(keyed.record(outcome, &[])?);
+                receipts.push(keyed.record(outcome)?);
                 positions.push(position);
             }
         }

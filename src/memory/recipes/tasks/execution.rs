@@ -15,11 +15,25 @@ use crate::proto::memory::receipt::{Status, status};
 /// How a request has ended.
 pub(super) enum Executed {
     /// Its outcome, with the payload of a claimed task.
-    Outcome(Outcome, Vec<u8>),
+    Outcome(Outcome, Payload),
     /// The key of the result with this index has refused it.
     Refused(usize, KeyedWrite),
     /// An earlier refusal of its results was made final.
     Cancelled,
+}
+
+/// The payload of a claimed task. It is empty for any other outcome.
+#[derive(Default)]
+pub(super) struct Payload {
+    pub(super) bytes: Vec<u8>,
+    /// Whether the call repeats a claim that has ended since. The task may be gone, and its payload with it.
+    pub(super) has_claim_ended: bool,
+}
+
+impl Payload {
+    const fn of(bytes: Vec<u8>) -> Self {
+        Self { bytes, has_claim_ended: false }
+    }
 }
 
 impl TaskQueue {
@@ -45,7 +59,7 @@ impl TaskQueue {
         &self,
         request: Request<'_>,
         payload: &[u8],
-    ) -> Result<(Outcome, Vec<u8>), TaskError> {
+    ) -> Result<(Outcome, Payload), TaskError> {
         let keyed = self.keyed_call(&request, payload)?;
         match self.execute_traced(request, payload, keyed.as_ref(), &[]).await? {
             Executed::Outcome(outcome, payload) => Ok((outcome, payload)),
@@ -121,20 +135,20 @@ impl TaskQueue {
                     let recorded =
                         transaction::read(&self.memory, &keyed.receipt.key).await?.0.unwrap_or_default();
                     if status(&recorded, &keyed.receipt.attempt) == Status::Decided {
-                        return replay(keyed, &recorded);
+                        return Box::pin(self.replay(keyed, &recorded)).await;
                     }
                     None
                 }
-                Some(keyed) => Some(keyed.record(&plan.outcome, &plan.payload)?),
+                Some(keyed) => Some(keyed.record(&plan.outcome)?),
                 None => None,
             };
             let results = if plan.outcome == Outcome::Done { results } else { &[] };
             let rejection =
                 transaction::commit(&self.memory, receipt.as_slice(), &plan.writes, results).await;
             match rejection.map_err(TaskError::memory)? {
-                None => return Ok(Executed::Outcome(plan.outcome, plan.payload)),
+                None => return Ok(Executed::Outcome(plan.outcome, Payload::of(plan.payload))),
                 Some(Rejection::Decided(_, recorded)) => {
-                    return replay(keyed.expect("the call has a receipt"), &recorded);
+                    return Box::pin(self.replay(keyed.expect("the call has a receipt"), &recorded)).await;
                 }
                 Some(Rejection::Cancelled) => return Ok(Executed::Cancelled),
                 Some(Rejection::Result(index, refusal)) => return Ok(Executed::Refused(index, refusal)),
@@ -146,10 +160,29 @@ impl TaskQueue {
             }
         }
     }
-}
 
-/// The outcome that an earlier call has recorded.
-fn replay(keyed: &KeyedCall, recorded: &[u8]) -> Result<Executed, TaskError> {
-    let (outcome, payload) = keyed.replay(recorded)?.ok_or(TaskError::KeyReused)?;
-    Ok(Executed::Outcome(outcome, payload))
+    /// The outcome that an earlier call has recorded.
+    async fn replay(&self, keyed: &KeyedCall, recorded: &[u8]) -> Result<Executed, TaskError> {
+        let (outcome, recorded_payload) = keyed.replay(recorded)?.ok_or(TaskError::KeyReused)?;
+        Ok(match outcome {
+            Outcome::Claimed { ref task, number, .. } => {
+                let payload = self.payload_of_claim(task, number).await?;
+                Executed::Outcome(outcome, payload)
+            }
+            Outcome::ClaimedWithPayload { task, number, attempt } => {
+                Executed::Outcome(Outcome::Claimed { task, number, attempt }, Payload::of(recorded_payload))
+            }
+            _ => Executed::Outcome(outcome, Payload::default()),
+        })
+    }
+
+    async fn payload_of_claim(&self, task: &str, number: u32) -> Result<Payload, TaskError> {
+        let (Some(record), _) = self.load(task).await? else {
+            return Ok(Payload { bytes: Vec::new(), has_claim_ended: true });
+        };
+        let has_claim_ended = !record.is_claimed_by(number);
+        // The numbers up to `start` can belong to a purged task of the same name, which had another payload.
+        let bytes = if number > record.start { record.payload } else { Vec::new() };
+        Ok(Payload { bytes, has_claim_ended })
+    }
 }

@@ -71,7 +71,7 @@ impl TaskQueue {
     /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
     pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
         let (ttl, sent_at) = (checked_ttl(ttl)?, self.memory.clock.now());
-        let Some(Claimed { claim, attempt, waited }) =
+        let Some(Claimed { claim, attempt, waited, .. }) =
             self.claim_in_detail(holder, ttl.as_duration()).await?
         else {
             return Ok(None);

@@ -17,7 +17,7 @@ use crate::memory::store::error::invalid;
 use crate::memory::{MAX_VALUE_BYTES, StoreError};
 use crate::proto::memory::claims;
 
-/// Leaves room for the header of a record or a receipt.
+/// Leaves room for the header of a record.
 const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
 
 /// How many index entries a claim lists, besides those that other claims of this process have chosen. After a

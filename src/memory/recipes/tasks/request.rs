@@ -70,7 +70,17 @@ pub(super) enum Outcome {
     #[default]
     Unchanged,
     Done,
+    /// The receipt holds no payload. A reader that expects one there does not know this name, and so fails instead
+    /// of returning an empty payload.
+    #[serde(rename = "ClaimedByReference")]
     Claimed {
+        task: String,
+        number: u32,
+        attempt: Option<u32>,
+    },
+    /// In the receipts of 0.8.0 and earlier, which hold the payload.
+    #[serde(rename = "Claimed")]
+    ClaimedWithPayload {
         task: String,
         number: u32,
         /// Absent from the receipts of 0.6.0 and earlier.

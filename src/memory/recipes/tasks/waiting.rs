@@ -22,6 +22,8 @@ pub struct Claimed {
     pub attempt: Option<u32>,
     /// How long the call has waited.
     pub waited: Duration,
+    /// Whether the call repeats a claim that has ended since. Its payload is then empty if the task is gone.
+    pub has_ended: bool,
 }
 
 impl TaskQueue {
@@ -74,7 +76,8 @@ impl TaskQueue {
             let (outcome, payload) = self.call(request, &[]).await?;
             waiters.record(&self.name, clock.now(), outcome != Outcome::Unchanged);
             if let Outcome::Claimed { task, number, attempt } = outcome {
-                return Ok(Some(Claimed { claim: Claim { task, payload, number }, attempt, waited }));
+                let claim = Claim { task, payload: payload.bytes, number };
+                return Ok(Some(Claimed { claim, attempt, waited, has_ended: payload.has_claim_ended }));
             }
             let Some(poll) = poll.as_ref().filter(|_| waited < timeout) else { break };
             let remaining = || timeout.saturating_sub(clock.now().since(started));

@@ -1,6 +1,7 @@
 //! Names that are purged and added again.
 
 use super::*;
+use crate::memory::Query;
 
 async fn claim(queue: &TaskQueue) -> Claim {
     queue.claim("w", Duration::ZERO).await.unwrap().unwrap()
@@ -71,4 +72,40 @@ async fn purged_tasks_leave_a_bounded_number_of_keys() {
         assert_eq!(queue.purge(Duration::ZERO).await.unwrap().purged, 100);
     }
     assert!(store.count(RESERVED).await.unwrap() <= 256);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_claim_reads_its_payload_from_the_task_and_never_from_a_later_one() {
+    let queue = TaskQueue::new(FaultyStore::new().memory(true), "q");
+    let repeat = async || {
+        let claimed = queue.idempotent("call").claim_in_detail("w", HOUR).await.unwrap().unwrap();
+        (claimed.claim.payload, claimed.has_ended)
+    };
+    queue.add("t", b"first").await.unwrap();
+    let first = queue.idempotent("call").claim("w", HOUR).await.unwrap().unwrap();
+    assert_eq!(repeat().await, (b"first".to_vec(), false));
+    queue.give_back(&first).await.unwrap();
+    assert_eq!(repeat().await, (b"first".to_vec(), true));
+    queue.complete(&claim(&queue).await).await.unwrap();
+    assert_eq!(queue.purge(Duration::ZERO).await.unwrap().purged, 1);
+    assert_eq!(repeat().await, (Vec::new(), true));
+    queue.add("t", b"second").await.unwrap();
+    assert_eq!(repeat().await, (Vec::new(), true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receipt_holds_no_payload_and_an_older_one_returns_its_own() {
+    let store = FaultyStore::new();
+    let queue = TaskQueue::new(store.memory(true), "q");
+    queue.add("t", b"payload").await.unwrap();
+    let first = queue.idempotent("call").claim("w", HOUR).await.unwrap().unwrap();
+    queue.complete(&first).await.unwrap();
+    let receipts = store.inner.search(&Query::prefix(format!("{RESERVED}receipts/"))).await.unwrap().entries;
+    let [receipt] = &receipts[..] else { panic!("{receipts:?}") };
+    let text = str::from_utf8(&receipt.value).unwrap();
+    assert!(!text.contains("payload") && !text.contains(r#""Claimed""#), "{text}");
+
+    let older = text.replace("ClaimedByReference", "Claimed") + "payload";
+    store.inner.write(&receipt.key, Change::set(older.as_bytes())).await.unwrap();
+    assert_eq!(queue.idempotent("call").claim("w", HOUR).await.unwrap(), Some(first));
 }

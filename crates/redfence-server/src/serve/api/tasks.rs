@@ -91,6 +91,9 @@ pub(super) struct Claimed {
     /// Present with `wait_ms`: how long the request waited before `claim_ms` began.
     #[serde(skip_serializing_if = "Option::is_none")]
     elapsed_ms: Option<u64>,
+    /// Present if the call repeats a claim that has ended since. Do not work on it: `payload` can be empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ended: Option<bool>,
 }
 
 /// Identifies a claim by its task name and claim number.
@@ -328,12 +331,12 @@ pub(super) async fn claim(
     let claimed =
         queue.claim_in_detail(&holder, Duration::from_millis(claim_ms)).await.map_err(task_problem)?;
     Ok(match claimed {
-        Some(recipes::Claimed {
-            claim: recipes::Claim { task, payload, number }, attempt, waited, ..
-        }) => {
+        Some(recipes::Claimed { claim, attempt, waited, has_ended, .. }) => {
+            let recipes::Claim { task, payload, number } = claim;
+            let ended = has_ended.then_some(true);
             let elapsed_ms = wait_ms.map(|_| millis(waited));
             let lease_id = lease.then(|| ClaimId::new(&name, &task, number, claim_ms).encode());
-            Json(Claimed { task, payload: payload.into(), number, attempt, lease_id, elapsed_ms })
+            Json(Claimed { task, payload: payload.into(), number, attempt, lease_id, elapsed_ms, ended })
                 .into_response()
         }
         None => StatusCode::NO_CONTENT.into_response(),
