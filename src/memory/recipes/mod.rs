@@ -48,6 +48,7 @@ pub use worker::{ClaimedTask, Results, Worker, WorkerError};
 #[derive(Default)]
 struct LocalState {
     budget_calls: budget::PendingCalls,
+    budget_waiters: budget::Waiters,
     choices: tasks::Choices,
     claim_reads: tasks::ReadsByClaim,
     migrations: tasks::MigrationProgress,

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::super::json::{FormError, FormatVersion, from_json};
 use super::super::tasks::Claim;
 
+/// Every call reads and writes all open reservations.
+pub(super) const MAX_RESERVATIONS: usize = 50_000;
+
 /// The state of a budget: its limit, its spending and its open reservations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Account {
@@ -104,6 +107,7 @@ pub(super) enum Outcome {
     Done(Done),
     AboveReservation { actual: u64, reserved: u64 },
     Exceeded { asked: u64, available: u64, limit: u64 },
+    TooManyReservations,
     Settled,
     NotOpen,
 }
@@ -135,6 +139,9 @@ impl BudgetCall {
                 let available = account.available();
                 if amount > available {
                     return Outcome::Exceeded { asked: amount, available, limit: account.limit };
+                }
+                if account.reserved.len() >= MAX_RESERVATIONS {
+                    return Outcome::TooManyReservations;
                 }
                 account.reserved.insert(self.id.clone(), Held { amount, since_unix_ms: self.unix_ms });
             }
@@ -175,4 +182,20 @@ pub(super) fn parse_claim(id: &str) -> Option<(&str, Claim)> {
     let (queue, task) = names.split_at_checked(length.parse().ok()?)?;
     let task = task.strip_prefix('/')?.to_owned();
     Some((queue, Claim { task, payload: Vec::new(), number: number.parse().ok()? }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_beyond_the_limit_is_refused_until_one_is_settled() {
+        let held = Held { amount: 0, since_unix_ms: 0 };
+        let reserved = (0..MAX_RESERVATIONS).map(|id| (id.to_string(), held.clone())).collect();
+        let mut account = Some(Account { limit: 1, spent: 0, reserved, format: FormatVersion });
+        let mut apply = |request| BudgetCall { request, id: "new".to_owned(), unix_ms: 0 }.apply(&mut account);
+        assert!(matches!(apply(Request::Reserve(1)), Outcome::TooManyReservations));
+        assert!(apply(Request::Settle { id: "0".to_owned(), actual: 0 }).is_change());
+        assert!(apply(Request::Reserve(1)).is_change());
+    }
 }

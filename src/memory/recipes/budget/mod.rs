@@ -11,6 +11,7 @@ mod claims;
 mod error;
 mod names;
 mod pending;
+mod waiters;
 mod waiting;
 
 use std::time::Duration;
@@ -20,14 +21,15 @@ use serde::{Deserialize, Serialize};
 
 use super::json::{FormError, to_json};
 use super::keyed_call::KeyedCall;
-use super::transaction;
+use super::{local, transaction};
 use crate::memory::{Edit, SharedMemory, StoreError, Strategy, checked_key, is_reserved};
 pub use account::{Account, Totals};
-use account::{BudgetCall, Done, Outcome, Request};
+use account::{BudgetCall, Done, MAX_RESERVATIONS, Outcome, Request};
 pub use error::BudgetError;
 pub(super) use names::first_budget;
 pub use names::{budget_names, is_budget};
 pub(super) use pending::PendingCalls;
+pub(super) use waiters::Waiters;
 
 /// A budget of tokens, requests or money in a shared memory. Amounts are whole units of the user's
 /// choice. Concurrent calls through clones of one [`SharedMemory`] share a write.
@@ -222,6 +224,7 @@ impl Budget {
         Box::pin(async move {
             self.check_key().map_err(BudgetError::memory)?;
             let id = format!("{:032x}{}", self.memory.new_operation().0, self.id_suffix);
+            let may_free_amount = !matches!(request, Request::Reserve(_));
             let call = BudgetCall { request, id, unix_ms: self.memory.unix_millis() };
             let outcome = match (&self.idempotency_key, self.strategy) {
                 (Some(key), _) => {
@@ -232,6 +235,9 @@ impl Budget {
                 (None, Strategy::Optimistic) => batch::submit(&self.memory, &self.key, call, None).await?,
                 (None, _) => self.update(&call).await?,
             };
+            if may_free_amount {
+                local(&self.memory).budget_waiters.note_change(&self.key);
+            }
             Err(match outcome {
                 Outcome::Done(done) => return Ok(done),
                 Outcome::AboveReservation { actual, reserved } => {
@@ -240,6 +246,9 @@ impl Budget {
                 Outcome::Exceeded { asked, available, limit } => {
                     BudgetError::Exceeded { asked, available, limit }
                 }
+                Outcome::TooManyReservations => BudgetError::memory(StoreError::Invalid {
+                    problem: format!("a budget can have at most {MAX_RESERVATIONS} open reservations; settle some first"),
+                }),
                 Outcome::Settled => BudgetError::Settled,
                 Outcome::NotOpen => BudgetError::NotOpen,
             })

@@ -1,11 +1,15 @@
 //! Reservations that wait until their amount is available.
+//!
+//! Stores send no notifications. One waiter of a budget in each process polls, and wakes those whose amounts fit. A
+//! change that this process makes starts a poll at once.
 
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::super::transaction;
+use super::super::{local, transaction};
 use super::account::Request;
+use super::waiters::SharedPoll;
 use super::{Budget, BudgetError, Reservation};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -13,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 impl Budget {
     /// Like [`reserve`](Self::reserve), but waits up to `timeout` until `amount` is available. It writes
     /// nothing while it waits. With an idempotency key it tries to reserve only once, so it fails before the
-    /// timeout if another spender takes the amount first.
+    /// timeout if another spender takes the amount first. Waiters have no order, so small reservations can keep
+    /// overtaking a large one.
     ///
     /// # Errors
     /// [`BudgetError::Exceeded`] if that much is still not available.
@@ -30,7 +35,10 @@ impl Budget {
         timeout: Duration,
         stop: &CancellationToken,
     ) -> Result<Reservation, BudgetError> {
-        let (clock, started) = (&self.memory.clock, self.memory.clock.now());
+        let clock = &self.memory.clock;
+        let started = clock.now();
+        // Joining before the first read makes every later change of this process start a poll.
+        let poll = local(&self.memory).budget_waiters.join(&self.key, started);
         loop {
             let remaining = timeout.saturating_sub(clock.now().since(started));
             let is_last = remaining.is_zero() || stop.is_cancelled();
@@ -40,7 +48,32 @@ impl Budget {
                     result => return result,
                 }
             }
-            clock.sleep(remaining.min(POLL_INTERVAL)).await;
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                _ = poll.wait_for(amount) => {}
+                () = clock.sleep(timeout.saturating_sub(clock.now().since(started))) => {}
+                () = self.poll_for_all(&poll) => {}
+            }
+        }
+    }
+
+    /// Never returns. When it is dropped, the next waiter continues the poll.
+    async fn poll_for_all(&self, poll: &SharedPoll) {
+        let clock = &self.memory.clock;
+        let mut polled_at = poll.poller.lock().await;
+        loop {
+            tokio::select! {
+                biased;
+                () = poll.changed.notified() => {}
+                () = clock.sleep(POLL_INTERVAL.saturating_sub(clock.now().since(*polled_at))) => {}
+            }
+            match self.stored_account().await {
+                Ok(account) => poll.wake(account.available()),
+                // Each waiter then meets the error itself, and reports it.
+                Err(_) => poll.wake_all(),
+            }
+            *polled_at = clock.now();
         }
     }
 

@@ -136,6 +136,47 @@ async fn a_reservation_waits_for_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_waiters_of_a_budget_share_one_poll() {
+    let requests_per_waiter = async |waiters: usize| {
+        let store = FaultyStore::new();
+        let budget = Budget::new(memory(&store), "b");
+        budget.open(4).await.unwrap();
+        let spend = async |_| {
+            let reservation = budget.reserve_within(1, HOUR).await.unwrap();
+            sleep(SECOND / 5).await;
+            budget.settle(&reservation, 0).await.unwrap();
+        };
+        let started = Instant::now();
+        join_all((0..waiters).map(spend)).await;
+        assert!(started.elapsed() < SECOND / 4 * (waiters as u32 / 4), "a settlement wakes the next waiter");
+        store.requests.load(Relaxed) / waiters
+    };
+    for waiters in [40, 400] {
+        let requests = requests_per_waiter(waiters).await;
+        assert!(requests <= 10, "{requests} requests for each of {waiters}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_sees_the_change_of_another_process_behind_a_larger_one_and_after_the_poller_has_left() {
+    let store = FaultyStore::new();
+    let budget = Budget::new(memory(&store), "b");
+    budget.open(0).await.unwrap();
+    let raise = async {
+        sleep(SECOND * 5).await;
+        Budget::new(memory(&store), "b").open(5).await.unwrap();
+    };
+    let (first, large, small, ()) = tokio::join!(
+        budget.reserve_within(1, SECOND),
+        budget.reserve_within(6, SECOND * 9),
+        tokio::time::timeout(SECOND * 6, budget.reserve_within(5, HOUR)),
+        raise
+    );
+    assert!(first.is_err() && large.is_err());
+    assert_eq!(small.unwrap().unwrap().amount(), 5);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_poll_of_an_empty_queue_slows_down_across_waits() {
     let store = FaultyStore::new();
     let queue = TaskQueue::new(memory(&store), "q");
