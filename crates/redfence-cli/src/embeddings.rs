@@ -23,7 +23,7 @@ pub(crate) struct EmbeddingsArgs {
     /// Send only the values whose keys start with this. May be repeated.
     #[arg(long, value_name = "TEXT", requires = "embeddings_url", hide_short_help = true)]
     embeddings_prefix: Vec<String>,
-    /// Split a text into pieces of this size, because a service can cut a longer one silently [default: 1024].
+    /// Split a text into pieces of this size, because a service can cut a longer one silently [default: 512].
     #[arg(long, value_name = "BYTES", requires = "embeddings_url", value_parser = value_parser!(u32).range(128..=131_072), hide_short_help = true)]
     embeddings_piece_bytes: Option<u32>,
 }

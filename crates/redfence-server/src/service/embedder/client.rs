@@ -29,6 +29,9 @@ const RETRY_BUDGET: Duration = Duration::from_secs(10);
 const RETRY_PAUSES: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(300), Duration::from_millis(900)];
 
+/// The numbers of texts in one request that are tried in turn. Services commonly accept 32, and some only 10.
+const BATCH_SIZES: [usize; 2] = [32, 8];
+
 /// Several times the JSON of the largest embedding that a store accepts.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
@@ -178,21 +181,38 @@ impl Endpoint {
         error
     }
 
-    /// Sends the pieces in one request. If that is refused, the service may limit their number or their size.
+    /// Sends the pieces in batches. If one is refused, the service may limit their number or their size.
     async fn split_and_embed(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
         let size = covering_size(text, self.piece_bytes, pieces);
         let mut retry_budget = RETRY_BUDGET;
         let mut batch: Vec<_> = split(text, size).take(pieces).collect();
         let bytes = batch.iter().map(|piece| piece.len()).sum();
         batch.retain(|piece| !piece.trim().is_empty());
-        if batch.len() > 1 {
-            match self.request_with_retries(&batch, &mut retry_budget).await {
+        let mut refused_size = usize::MAX;
+        for batch_size in BATCH_SIZES.map(|most| most.min(batch.len())) {
+            if batch_size < 2 || batch_size == refused_size {
+                break;
+            }
+            match self.request_in_batches(&batch, batch_size, &mut retry_budget).await {
                 Ok(vectors) => return Ok(Embedded { vectors, bytes, ..Embedded::default() }),
                 Err(error) if error.is_transient && !error.may_be_too_long(&batch) => return Err(error),
-                Err(_) => {}
+                Err(_) => refused_size = batch_size,
             }
         }
         self.embed_one_by_one(text, pieces, size, retry_budget).await
+    }
+
+    async fn request_in_batches(
+        &self,
+        texts: &[&str],
+        batch_size: usize,
+        retry_budget: &mut Duration,
+    ) -> Result<Vec<Vec<f32>>, EmbedderError> {
+        let mut vectors = Vec::new();
+        for batch in texts.chunks(batch_size) {
+            vectors.extend(self.request_with_retries(batch, retry_budget).await?);
+        }
+        Ok(vectors)
     }
 
     /// The model's limit is unknown and counts tokens, so the size of a piece is halved until it fits.

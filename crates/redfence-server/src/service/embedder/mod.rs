@@ -59,7 +59,7 @@ impl Embedder {
     }
 
     /// Splits a text into pieces of this size, because a service can cut a longer one silently. They are larger only if
-    /// 32 would not cover the text. The size is limited to the range from 128 bytes to 128 KiB. Default: 1,024.
+    /// 64 would not cover the text. The size is limited to the range from 128 bytes to 128 KiB. Default: 512.
     #[must_use]
     pub fn piece_bytes(mut self, bytes: usize) -> Self {
         if let Source::Endpoint(endpoint) | Source::WithoutRepair(endpoint) = &mut self.0 {

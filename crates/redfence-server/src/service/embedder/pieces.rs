@@ -1,7 +1,7 @@
 //! Splits a text into the pieces that are embedded.
 
-/// About 250 tokens of English, which the smallest common models read whole.
-pub(super) const DEFAULT_PIECE_BYTES: usize = 1024;
+/// The smallest common models read 256 tokens, and JSON takes one for about every two bytes.
+pub(super) const DEFAULT_PIECE_BYTES: usize = 512;
 
 pub(super) const MAX_PIECE_BYTES: usize = 128 << 10;
 

@@ -21,6 +21,9 @@ const IDLE_TICKS: u32 = 60;
 /// The pause after an error that may soon pass.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
+/// The longest `Retry-After` that is followed. It is less than the time for which the store remembers the model.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(4 * 60);
+
 /// The values of one request and one commit.
 const BATCH_SIZE: usize = 32;
 
@@ -43,7 +46,7 @@ impl Failure {
         match self {
             Self::Store(error) if error.is_retryable() => RETRY_PAUSE,
             Self::Service(error) if error.is_transient => {
-                error.retry_after.unwrap_or_default().clamp(RETRY_PAUSE, TICK * IDLE_TICKS)
+                error.retry_after.unwrap_or_default().clamp(RETRY_PAUSE, MAX_RETRY_AFTER)
             }
             _ => TICK * IDLE_TICKS,
         }
@@ -141,11 +144,17 @@ impl Repair {
             |value: &&mut Value<'_>| value.vectors.is_none() && value.text.len() <= endpoint.piece_bytes;
         let batch: Vec<_> = values.iter_mut().filter(is_batched).collect();
         let texts: Vec<_> = batch.iter().map(|value| value.text.as_str()).collect();
-        // If the batch fails, its texts are sent one at a time.
-        if texts.len() > 1
-            && let Ok(vectors) = endpoint.embed_batch(&texts).await
-        {
-            batch.into_iter().zip(vectors).for_each(|(value, vector)| value.vectors = Some(vec![vector]));
+        if texts.len() > 1 {
+            match endpoint.embed_batch(&texts).await {
+                Ok(vectors) => {
+                    for (value, vector) in batch.into_iter().zip(vectors) {
+                        value.vectors = Some(vec![vector]);
+                    }
+                }
+                Err(error) if error.retry_after.is_some() => return Err(error),
+                // The texts are sent one at a time below.
+                Err(_) => {}
+            }
         }
         for value in values.iter_mut().filter(|value| value.vectors.is_none()) {
             match endpoint.embed_without_limit(&value.text, MAX_PIECES).await {

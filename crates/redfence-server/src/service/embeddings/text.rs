@@ -1,7 +1,7 @@
 //! The text of a value.
 
 /// How many pieces of a value are embedded. The rest is stored without embeddings.
-pub(super) const MAX_PIECES: usize = 32;
+pub(super) const MAX_PIECES: usize = 64;
 
 /// `None` for binary data, and for a value without a letter, such as a counter.
 pub(super) fn text_of(value: &[u8]) -> Option<String> {
