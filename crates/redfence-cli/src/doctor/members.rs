@@ -20,10 +20,13 @@ use crate::nodes::Service;
 #[cfg(feature = "etcd")]
 use etcd::status as etcd_status;
 pub(super) use status::Member;
-use status::MemberStatus;
+use status::{History, MemberStatus};
 
 /// The threshold for a warning. ZooKeeper throttles its clients at 1000 outstanding requests.
 const OVERLOAD_THRESHOLD: u64 = 100;
+
+/// etcd's default quota lasts for about ten million revisions. A new cluster has not had the time to compact.
+const MAX_UNCOMPACTED_REVISIONS: i64 = 1000;
 
 /// Queries each member separately. The lock client uses any member that responds, which hides failures.
 pub(super) async fn collect(locks: &DistributedLock, service: &Service, timeout: Duration) -> Vec<Member> {
@@ -101,6 +104,7 @@ pub(super) fn check(members: &[Member]) -> Vec<Finding> {
     let mut findings: Vec<_> =
         members.iter().filter_map(|member| check_member(member, members.len())).collect();
     findings.extend(versions::check(members));
+    findings.extend(members.iter().find_map(|member| check_history(&member.status.as_ref().ok()?.history)));
     let clusters: BTreeSet<_> =
         members.iter().filter_map(|member| member.status.as_ref().ok()?.cluster_id).collect();
     if clusters.len() > 1 {
@@ -119,6 +123,24 @@ pub(super) fn check(members: &[Member]) -> Vec<Finding> {
     findings
 }
 
+fn check_history(history: &History) -> Option<Finding> {
+    let why = "without compaction, every lock uses up space for good, until etcd refuses all writes of all clients";
+    let next = "start every member with --auto-compaction-retention=1h; if it has that option, this finding ends \
+                with the first compaction";
+    match *history {
+        History::Whole { revisions } if revisions > MAX_UNCOMPACTED_REVISIONS => {
+            let what = format!("etcd has never compacted its history of {revisions} revisions");
+            Some(finding(Severity::Warning, "compaction", what, why, next))
+        }
+        History::Unreadable => {
+            let what = "whether etcd compacts its history cannot be seen without a login";
+            let next = "check that every member has --auto-compaction-retention";
+            Some(finding(Severity::Unknown, "compaction", what, why, next))
+        }
+        _ => None,
+    }
+}
+
 fn check_member(member: &Member, members: usize) -> Option<Finding> {
     let found = match &member.status {
         Err(why) => finding(
@@ -132,7 +154,7 @@ fn check_member(member: &Member, members: usize) -> Option<Finding> {
             Severity::Unknown,
             "members",
             "reports its status only to an authenticated user",
-            "its version, leader and alarms were not checked",
+            "its version, leader, alarms and compaction were not checked",
             "run etcdctl endpoint status as root, and compare the version with docs/backends.md",
         ),
         Ok(status) if status.is_standalone && members > 1 => finding(

@@ -147,6 +147,28 @@ mod etcd {
         assert_eq!(redfence(backend_url, &["status", NAME]).1["owner"], key);
     }
 
+    #[live(name = "etcd::doctor_reports_a_history_that_was_never_compacted", needs = require_etcd_backend)]
+    fn compaction() {
+        let cluster = EtcdCluster::start(1);
+        let url = &cluster.urls()[0];
+        let is_reported = || {
+            let (_, found) = redfence(&url.replace("http:", "etcd:"), &["doctor"]);
+            found["findings"].as_array().expect("findings").iter().any(|finding| finding["check"] == "compaction")
+        };
+        assert!(!is_reported());
+        administer(url, async |etcd| {
+            let mut writes = tokio::task::JoinSet::new();
+            for _ in 0..1000 {
+                let mut keys = etcd.kv_client();
+                writes.spawn(async move { keys.put("other", "", None).await.map(drop) });
+            }
+            writes.join_all().await.into_iter().collect()
+        });
+        assert!(is_reported());
+        administer(url, async |mut etcd| etcd.compact(500, None).await.map(drop));
+        assert!(!is_reported());
+    }
+
     #[live(name = "etcd::doctor_checks_the_version_also_over_tls", needs = require_etcd_backend)]
     fn doctor() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -22,4 +22,18 @@ pub(crate) struct MemberStatus {
     pub(super) outstanding_requests: u64,
     /// Active etcd alarms, such as `NOSPACE`.
     pub(super) alarms: Vec<String>,
+    pub(super) history: History,
+}
+
+/// Whether etcd keeps every old revision of its keys.
+#[derive(Debug, Default)]
+#[cfg_attr(not(feature = "etcd"), allow(dead_code, reason = "only etcd reports it"))]
+pub(super) enum History {
+    /// The member is ZooKeeper, or has reported no status.
+    #[default]
+    NotAsked,
+    /// Reading keys needs a login.
+    Unreadable,
+    Compacted,
+    Whole { revisions: i64 },
 }
