@@ -40,6 +40,9 @@ pub(super) fn record(entry: &Entry) -> Value {
     if let Some(score) = entry.score {
         record["score"] = score.into();
     }
+    if let Some(at) = entry.updated_at {
+        record["updated_at_ms"] = output::millis(at.duration_since(UNIX_EPOCH).unwrap_or_default()).into();
+    }
     if let Some(at) = entry.expires_at {
         record["expires_at_ms"] = output::millis(at.duration_since(UNIX_EPOCH).unwrap_or_default()).into();
     }

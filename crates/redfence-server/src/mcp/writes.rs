@@ -10,6 +10,7 @@ use crate::service::keys::checked_client_key;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
 use crate::service::write_count;
+use crate::service::write_log::Author;
 
 impl Session {
     /// A model that could write a budget as a value could raise its own limit.
@@ -41,8 +42,9 @@ impl Session {
         is_keyed: bool,
     ) -> Result<Result<Option<WriteOutcome<'a>>, Refusal>, T::Error> {
         self.verify(lock_id).await;
+        let author = Author { client: &self.client, agent: &self.caller.agent };
         let submitted = match self.fence(lock_id) {
-            Ok(fence) => Ok(write.commit_without_overtaking(fence.as_ref()).await?),
+            Ok(fence) => Ok(write.commit_without_overtaking(author, fence.as_ref()).await?),
             // An earlier call with this idempotency key may have been applied while the lock was held.
             Err(lost) if is_keyed => write.cancel().await?.map(Some).ok_or(lost),
             Err(lost) => Err(lost),

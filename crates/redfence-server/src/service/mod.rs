@@ -29,6 +29,7 @@ pub(crate) mod virtual_clock;
 mod workers;
 pub(crate) mod write;
 pub(crate) mod write_count;
+pub(crate) mod write_log;
 pub(crate) mod writer;
 
 use std::sync::Arc;

@@ -18,6 +18,7 @@ use super::priorities::Priorities;
 use super::turns::Caller;
 use super::versions::has_changed;
 use super::write_count;
+use super::write_log::{self, Author};
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
 pub(crate) const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
@@ -30,6 +31,9 @@ static OPTED_OUT: EmbeddingSource = EmbeddingSource::empty(SourceState::OptedOut
 /// How the values of a request reach the store, together with its receipt.
 pub(crate) trait Transaction: Sync {
     type Error: From<StoreError> + Send;
+
+    /// Whether [`KeyedWrite::Applied`] has the new version of the value.
+    const REPORTS_VERSION: bool = false;
 
     /// Returns the store's answer, and the index of the put that it concerns, counting `others` after `values`.
     fn commit(
@@ -121,22 +125,25 @@ impl<'a, T: Transaction> Write<'a, T> {
     /// `None` if another update still has priority. That is no refusal: the client must resend the request.
     pub(crate) async fn commit_in_turn(
         &self,
+        author: Author<'_>,
         fence: Option<&Fence>,
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
         let is_patient = self.turn.is_some() && self.wait >= MAX_RESERVATION_WAIT;
-        self.commit(fence, if is_patient { AfterWait::IsResent } else { AfterWait::Overtakes }).await
+        self.commit(author, fence, if is_patient { AfterWait::IsResent } else { AfterWait::Overtakes }).await
     }
 
     /// The same, except that another update's priority refuses a write without a turn, as a reservation does.
     pub(crate) async fn commit_without_overtaking(
         &self,
+        author: Author<'_>,
         fence: Option<&Fence>,
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
-        self.commit(fence, if self.turn.is_some() { AfterWait::IsResent } else { AfterWait::IsRefused }).await
+        self.commit(author, fence, if self.turn.is_some() { AfterWait::IsResent } else { AfterWait::IsRefused }).await
     }
 
     async fn commit(
         &self,
+        author: Author<'_>,
         fence: Option<&Fence>,
         after_wait: AfterWait,
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
@@ -218,6 +225,9 @@ impl<'a, T: Transaction> Write<'a, T> {
                     _ => self.service.reservations.end(put.key, fence),
                 }
             }
+        }
+        if let KeyedWrite::Applied { version } = written {
+            write_log::applied(author, &puts, T::REPORTS_VERSION.then_some(version));
         }
         let is_applied = matches!(written, KeyedWrite::Applied { .. });
         if optional.iter().any(|(_, computed)| computed.is_postponed()) {

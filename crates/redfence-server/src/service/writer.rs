@@ -124,6 +124,8 @@ impl<'a> Writer<'a> {
 impl Transaction for OneValue<'_> {
     type Error = StoreError;
 
+    const REPORTS_VERSION: bool = true;
+
     async fn commit(
         &self,
         values: &[Put<'_>],

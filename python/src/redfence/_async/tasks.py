@@ -140,7 +140,7 @@ class AsyncTasks:
         milliseconds("max_pause", max_pause)
         if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
             raise Rejected(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
-        holder = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
+        holder = process_name() if holder is None else holder
         shutdown = AsyncShutdown(grace) if concurrency is None else AsyncPool(grace)
         outlasts_exits = concurrency is not None
         job = AsyncJob(self.name, function, max_hold, outlasts_exits, shutdown, ResultKeys(self.name), Failures())

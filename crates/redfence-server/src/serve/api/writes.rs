@@ -1,5 +1,6 @@
 //! What the routes that write values share: the lease of a write, and the answer to a rejected token.
 
+use axum::http::header::USER_AGENT;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use redfence::FencingToken;
@@ -14,6 +15,7 @@ use crate::service::client::Client;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
 use crate::service::write_count;
+use crate::service::write_log::Author;
 
 /// The header that identifies a write, so that a resent one is applied once.
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -60,8 +62,10 @@ pub(super) async fn submit<'a, T: Transaction>(
     write: &Write<'a, T>,
 ) -> Result<Submitted<'a>, T::Error> {
     let is_keyed = headers.contains_key(IDEMPOTENCY_KEY);
+    let agent = headers.get(USER_AGENT).map(|name| String::from_utf8_lossy(name.as_bytes())).unwrap_or_default();
+    let author = Author { client, agent: &agent };
     let submitted = match server.fence(client, headers).await {
-        Ok(fence) => match write.commit_in_turn(fence.as_ref()).await? {
+        Ok(fence) => match write.commit_in_turn(author, fence.as_ref()).await? {
             Some(outcome) => Submitted::Answered(outcome),
             None => {
                 let detail =
