@@ -149,11 +149,7 @@ fn redirect(handle: &ServerHandle, command: &mut Command, lock: File) -> io::Res
     if paths.read(files::SETTINGS) != identity {
         files::create_private(&paths.file(files::SETTINGS))?.write_all(identity.as_bytes())?;
     }
-    match fs::rename(paths.file(files::LOG), paths.file(files::PREVIOUS_LOG)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
     let clients = files::open_reader(&paths.file(files::CLIENTS))?;
-    command.stdin(clients).stdout(lock).stderr(files::create_private(&paths.file(files::LOG))?);
+    command.stdin(clients).stdout(lock).stderr(super::log::begin(paths)?);
     Ok(())
 }

@@ -19,6 +19,7 @@ mod error;
 mod files;
 mod handle;
 mod launch;
+mod log;
 mod paths;
 pub(crate) mod server;
 mod settings;

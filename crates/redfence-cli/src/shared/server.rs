@@ -53,6 +53,9 @@ impl SharedServer {
     ) -> Result<Self, Failure> {
         let paths = ServerPaths::at(directory);
         prepare_files(&paths, store).map_err(|error| paths.file_error(error))?;
+        let log_paths = ServerPaths::at(directory);
+        // If that fails, the log goes on in the present file.
+        crate::telemetry::before_each_event(move || drop(super::log::replace_if_full(&log_paths)));
         let lock_shared = |path| {
             let file = files::open_guard(path)?;
             rustix::fs::flock(&file, FlockOperation::LockShared)?;

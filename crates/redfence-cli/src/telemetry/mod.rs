@@ -10,6 +10,8 @@ mod traces;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+#[cfg(all(unix, feature = "serve"))]
+pub(crate) use logs::before_each_event;
 #[cfg(feature = "serve")]
 pub(crate) use metrics::record_metrics;
 pub(crate) use metrics::{configure_agent_metrics, serve_metrics, serve_metrics_quietly};
