@@ -13,6 +13,8 @@ use xattr::FileExt;
 use super::acl::{self, Ownership};
 use super::read_lease::ReadLease;
 
+const MAX_BYTES: u64 = 256 << 20;
+
 /// The attributes that a write in place would clear or recompute.
 const DERIVED_ATTRIBUTES: [&str; 3] = ["security.capability", "security.evm", "security.ima"];
 
@@ -58,6 +60,10 @@ impl Snapshot {
         }
         if metadata.nlink() > 1 {
             let problem = "it has hard links, which an update would separate; use symbolic links";
+            return Err(io::Error::new(ErrorKind::InvalidInput, problem));
+        }
+        if metadata.len() > MAX_BYTES {
+            let problem = format!("it is larger than {} MiB, and an update holds it in memory", MAX_BYTES >> 20);
             return Err(io::Error::new(ErrorKind::InvalidInput, problem));
         }
         let mut content = Vec::new();

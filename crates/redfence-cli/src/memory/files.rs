@@ -107,14 +107,21 @@ pub(super) async fn import(global: &GlobalArgs, store: &Arc<dyn Store>, path: &P
     write(global, store, path, check(path, open_seekable(path)?)?).await
 }
 
-/// Imports a dump of any size in one transaction.
+/// Without `--atomic`, a dump of any size is imported.
+const MAX_ATOMIC_BYTES: u64 = 128 << 20;
+
+/// Imports a dump in one transaction, even if it is larger than a default one.
 pub(super) async fn import_atomically(
     global: &GlobalArgs,
     store: &Arc<dyn Store>,
     path: &Path,
 ) -> Result<(), Failure> {
     let mut input = Vec::new();
-    open(path)?.read_to_end(&mut input).map_err(|error| unreadable(path, &error))?;
+    let read = open(path)?.take(MAX_ATOMIC_BYTES).read_to_end(&mut input);
+    if read.map_err(|error| unreadable(path, &error))? as u64 == MAX_ATOMIC_BYTES {
+        let what = format!("--atomic takes less than {} MiB; nothing was imported", MAX_ATOMIC_BYTES >> 20);
+        return Err(Failure::new(Exit::Usage, what).next("omit --atomic, which imports any size in batches"));
+    }
     write(global, store, path, check(path, Box::new(io::Cursor::new(input)))?.atomically()).await
 }
 

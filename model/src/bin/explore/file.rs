@@ -1,9 +1,13 @@
 //! Reads and validates trace files.
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use redfence_model::explorer::trace::{SCHEMA, Trace};
 use serde_json::Value;
+
+const MAX_BYTES: u64 = 64 << 20;
 
 /// A trace that was given with `--trace`.
 pub(crate) struct TraceFile {
@@ -14,8 +18,16 @@ pub(crate) struct TraceFile {
 
 /// Reads a trace, or says what is wrong with the file.
 pub(crate) fn read(path: &Path) -> Result<Trace, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = read_text(path).map_err(|error| error.to_string());
     text.and_then(|text| parse(&text)).map_err(|reason| format!("{}: {reason}", path.display()))
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)? as u64 == MAX_BYTES {
+        return Err(io::Error::other(format!("a trace must have less than {} MiB", MAX_BYTES >> 20)));
+    }
+    io::read_to_string(&bytes[..])
 }
 
 fn parse(text: &str) -> Result<Trace, String> {

@@ -13,6 +13,8 @@ from . import acl
 from .acl import Ownership
 from .read_lease import read_lease
 
+MAX_BYTES = 256 << 20
+
 # The attributes that a write in place would clear or recompute.
 DERIVED_ATTRIBUTES = {"security.capability", "security.evm", "security.ima"}
 
@@ -89,6 +91,8 @@ def read(path: str) -> Snapshot | None:
             raise OSError(errno.EINVAL, "it is not a regular file")
         if status.st_nlink > 1:
             raise OSError(errno.EINVAL, "it has hard links, which an update would separate; use symbolic links")
+        if status.st_size > MAX_BYTES:
+            raise OSError(errno.EINVAL, f"it is larger than {MAX_BYTES >> 20} MiB, and an update holds it in memory")
         with read_lease(descriptor), open(descriptor, "rb", closefd=False) as file:
             content = file.read()
         return Snapshot(content, stat.S_IMODE(status.st_mode), _ownership_of(status), _attributes_of(descriptor))

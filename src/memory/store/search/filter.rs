@@ -14,6 +14,7 @@ use crate::memory::StoreError;
 use crate::memory::store::error::invalid;
 
 const MAX_CONDITIONS: usize = 256;
+const MAX_OPERANDS: usize = 1_000_000;
 pub(in crate::memory) const MAX_DEPTH: usize = 32;
 
 /// Conditions on the fields of a JSON object, all of which must hold. The default has none.
@@ -114,6 +115,9 @@ impl Filter {
             |problem: &str| Err(invalid(format!("filter operator {operator:?} {problem}")));
         let predicate = match (operator, operand) {
             ("$eq" | "$ne", value) => Predicate::OneOf { values: vec![value], negated: operator == "$ne" },
+            ("$in" | "$nin", Value::Array(values)) if values.len() > MAX_OPERANDS => {
+                return invalid_operator(&format!("takes at most {MAX_OPERANDS} elements"));
+            }
             ("$in" | "$nin", Value::Array(mut values)) => {
                 values.sort_by_cached_key(digest);
                 Predicate::OneOf { values, negated: operator == "$nin" }

@@ -25,7 +25,14 @@ pub(super) struct ListQuery {
     /// Only locks whose names begin with this.
     #[serde(default)]
     prefix: String,
+    /// `next` of the previous page.
+    #[serde(default)]
+    after: String,
+    /// Maximum number of locks to return, 1 to 50000, which is the default.
+    limit: Option<usize>,
 }
+
+const MAX_LISTED: usize = 50_000;
 
 /// The locks that the nodes report.
 #[derive(Debug, Serialize, ToSchema)]
@@ -33,6 +40,9 @@ pub(super) struct Locks {
     locks: Vec<Lock>,
     /// Number of nodes that failed to list their locks.
     silent_nodes: usize,
+    /// Present if there are more: pass it as `after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
 }
 
 /// The state of a lock, combined from all nodes.
@@ -144,13 +154,20 @@ impl From<NodeReport<Result<Inspection, NodeError>>> for NodeKnows {
 pub(super) async fn list(
     State(server): StateExtractor,
     client: Client,
-    Query(ListQuery { prefix }): Query<ListQuery>,
+    Query(ListQuery { prefix, after, limit }): Query<ListQuery>,
 ) -> Result<Json<Locks>, Problem> {
     client.require(Right::Lock, &prefix)?;
+    let limit = limit.unwrap_or(MAX_LISTED);
+    if !(1..=MAX_LISTED).contains(&limit) {
+        return Err(Problem::invalid(format_args!("limit: use 1 to {MAX_LISTED}, not {limit}")));
+    }
     let listing = server.locks.list().await;
-    let matching = listing.locks.iter().filter(|(resource, _)| resource.starts_with(&prefix));
-    let locks = matching.map(|(resource, overview)| Lock::of(resource, overview, Vec::new())).collect();
-    Ok(Json(Locks { locks, silent_nodes: listing.failed.len() }))
+    let mut matching =
+        listing.locks.iter().filter(|(resource, _)| resource.starts_with(&prefix) && **resource > after);
+    let page = matching.by_ref().take(limit);
+    let locks: Vec<_> = page.map(|(resource, overview)| Lock::of(resource, overview, Vec::new())).collect();
+    let next = matching.next().and(locks.last()).map(|lock| lock.resource.clone());
+    Ok(Json(Locks { locks, silent_nodes: listing.failed.len(), next }))
 }
 
 /// Returns a lock's holder, its readers, its waiters and its state on each node.
