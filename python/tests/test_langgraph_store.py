@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from graphs import approval, graph, sqlite_saver, thread, turn
-from langgraph.store.base import PutOp
+from langgraph.store.base import InvalidNamespaceError, PutOp
 from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command
 from support import eventually
@@ -188,14 +188,17 @@ def test_data_of_release_efecec4_opens(tmp_path):
         assert (tea.score, cafe.score) == (pytest.approx(1, abs=1e-5), None)
 
 
-def test_what_update_writes_under_an_email_address_can_be_read_and_deleted(rf, key):
-    store, user = RedfenceStore(rf, prefix=key), ("users", "user@example.test")
-    for get, delete in [(store.get, store.delete), (store.aget, store.adelete)]:
+@pytest.mark.parametrize("user", [("users", "user@example.test"), ("users", "")])
+def test_update_refuses_what_langgraph_refuses_and_a_stored_item_can_be_read_and_deleted(rf, key, user):
+    store = RedfenceStore(rf, prefix=key)
+    for update, get, delete in [(store.update, store.get, store.delete), (store.aupdate, store.aget, store.adelete)]:
 
         def result(call):
             return asyncio.run(call) if asyncio.iscoroutine(call) else call
 
-        store.update(user, "k", lambda _: {"n": 1})
+        with pytest.raises(InvalidNamespaceError):
+            result(update(user, "k", lambda _: {"n": 1}))
+        store.batch([PutOp(user, "k", {"n": 1})])
         assert result(get(user, "k")).value == {"n": 1}
         result(delete(user, "k"))
         assert result(get(user, "k")) is None

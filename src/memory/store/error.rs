@@ -55,7 +55,9 @@ pub enum StoreError {
     /// The token comes from a different lock back end than the store's; see
     /// [`Store::change_backend`](crate::memory::Store::change_backend).
     #[error(
-        "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend {stored} {shown}` or Store::change_backend"
+        "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend {} {}` or Store::change_backend",
+        shell_word(stored),
+        shell_word(shown)
     )]
     OtherBackend {
         /// The back end whose tokens the store accepts.
@@ -205,4 +207,20 @@ pub(in crate::memory) fn invalid(problem: impl Into<String>) -> StoreError {
 
 pub(in crate::memory) fn unsupported(store: &str, what: impl Into<String>) -> StoreError {
     StoreError::Unsupported { store: store.to_owned(), what: what.into() }
+}
+
+/// The ID as one argument of a suggested command.
+fn shell_word(backend: &BackendId) -> String {
+    shlex::try_quote(backend.as_str()).map_or_else(|_| "ID".to_owned(), Into::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_suggested_command_keeps_each_id_one_word() {
+        let error = StoreError::OtherBackend { stored: BackendId::new("a b"), shown: BackendId::new("$c") };
+        assert!(error.to_string().contains("change-backend 'a b' '$c'`"), "{error}");
+    }
 }

@@ -19,6 +19,7 @@ from langgraph.store.base import (
     Result,
     SearchOp,
     TTLConfig,
+    _validate_namespace,
 )
 
 from .. import Client
@@ -82,6 +83,7 @@ class RedfenceStore(BaseStore):
         `change` is called again if another has written meanwhile. With `lock` others wait instead: for long work.
         `index` and `ttl` are as in `put`, except that the item keeps its expiry if no TTL is given or configured.
         """
+        _validate_namespace(namespace)
 
         def embed(record: dict[str, Any]) -> Vectors:
             return self._embed([PutOp(namespace, key, record["value"], index)])[0]
@@ -106,6 +108,7 @@ class RedfenceStore(BaseStore):
         ttl: float | None | NotProvided = NOT_PROVIDED,
     ) -> dict[str, Any]:
         """As `update`. `change` may block, so it runs in a thread of its own."""
+        _validate_namespace(namespace)
 
         async def embed(record: dict[str, Any]) -> Vectors:
             return (await self._aembed([PutOp(namespace, key, record["value"], index)]))[0]
@@ -121,27 +124,19 @@ class RedfenceStore(BaseStore):
         return value
 
     def get(self, namespace: tuple[str, ...], key: str, *, refresh_ttl: bool | None = None) -> Item | None:
-        """As in LangGraph, but also finds what `update` has written under a label with a period."""
-        if not _has_period(namespace):
-            return super().get(namespace, key, refresh_ttl=refresh_ttl)
+        """As in LangGraph, but also finds a stored item whose namespace LangGraph refuses, such as an email address."""
         return cast("Item | None", self.batch([self._get_op(namespace, key, refresh_ttl)])[0])
 
     async def aget(self, namespace: tuple[str, ...], key: str, *, refresh_ttl: bool | None = None) -> Item | None:
         """As `get`."""
-        if not _has_period(namespace):
-            return await super().aget(namespace, key, refresh_ttl=refresh_ttl)
         return cast("Item | None", (await self.abatch([self._get_op(namespace, key, refresh_ttl)]))[0])
 
     def delete(self, namespace: tuple[str, ...], key: str) -> None:
-        """As in LangGraph, and for the same labels as `get`."""
-        if not _has_period(namespace):
-            return super().delete(namespace, key)
+        """As in LangGraph, and for the same namespaces as `get`."""
         self.batch([PutOp(namespace, str(key), None)])
 
     async def adelete(self, namespace: tuple[str, ...], key: str) -> None:
         """As `delete`."""
-        if not _has_period(namespace):
-            return await super().adelete(namespace, key)
         await self.abatch([PutOp(namespace, str(key), None)])
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
@@ -174,11 +169,6 @@ class RedfenceStore(BaseStore):
     def _warn_of_ignored_query(self, ops: list[Op]) -> None:
         if self._index is None and any(isinstance(op, SearchOp) and op.query for op in ops):
             warnings.warn("query is ignored, because this RedfenceStore was created without index=", stacklevel=4)
-
-
-def _has_period(namespace: tuple[str, ...]) -> bool:
-    """LangGraph refuses such a label, such as an email address, which `update` accepts."""
-    return any(isinstance(label, str) and "." in label for label in namespace)
 
 
 def _changed(change: Callable[[Any], Mapping[str, Any]], there: dict[str, Any] | None) -> dict[str, Any]:

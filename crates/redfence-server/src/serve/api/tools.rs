@@ -47,7 +47,12 @@ pub(super) fn route(server: &Arc<ServerState>) -> MethodRouter<Arc<ServerState>>
             .entry(name)
             .or_insert_with(create)
             .clone();
-        let response = endpoint.handle(request).await;
+        let ends_session = request.method() == Method::DELETE;
+        let mut response = endpoint.handle(request).await;
+        // The session has ended by now. After rmcp's 202, the Python SDK warns that it has not.
+        if ends_session && response.status() == StatusCode::ACCEPTED {
+            *response.status_mut() = StatusCode::NO_CONTENT;
+        }
         // Another request took the last permit, which rmcp reports as an internal error.
         if opens_session && response.status() == StatusCode::INTERNAL_SERVER_ERROR {
             return Err(too_many_sessions());
