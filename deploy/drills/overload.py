@@ -78,7 +78,7 @@ async def drill(rig: Rig) -> None:
     small = {"connections": 16, "body": 100_000, "buffered": 400_000, "sessions": 2, "leases": 24}
     limits, port = small if rig.small else defaults, rig.port()
     options = [f"--max-{name}={limit}" for name, limit in small.items() if rig.small]
-    server = await rig.server(port, await rig.redis(3), "--store=sqlite:memory", *options)
+    server = await rig.server(port, await rig.redis(3), f"--store={rig.store}", *options)
     client, holders = Client(port), Holders(Client(port, keep_alive=False), 120 if rig.small else 15)
     await holders.acquire(3 if rig.small else 100)
     run, request = Overload(server, client, holders), client.request
@@ -98,6 +98,9 @@ async def drill(rig: Rig) -> None:
     # Small responses would fit into the kernel's socket buffers.
     if not rig.small:
         await run.flood("uploads", request("PUT /v1/memory/k", large), 0, "503", 45)
+        document = b'{"rows":[' + b'{"id":1,"ok":true},' * (len(large) // 19) + b"0]}"
+        await client.expect(200, "PUT /v1/memory/k", document)
+        await run.flood("uploads of JSON", request("PUT /v1/memory/k", document), 0, "503", 45)
         await run.flood("unread values", request("GET /v1/memory/k"), 0, "503", 45)
         for number in range(100):
             await client.expect(200, f"PUT /v1/memory/page-{number}", b"\xff" * 4_000_000)
