@@ -19,6 +19,7 @@ class Service(ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.status = 200
+        self.refused = []
         self.requests = []
         """The model and the texts of each request that was answered."""
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
@@ -43,7 +44,9 @@ class _Handler(BaseHTTPRequestHandler):
         status = 400 if any("poison" in text for text in request["input"]) else self.server.status
         self.send_response(status)
         self.end_headers()
-        if status == 200:
+        if status != 200:
+            self.server.refused.append(request["input"])
+        else:
             self.server.requests.append((request["model"], request["input"]))
             vectors = self.server.embed(request["model"], request["input"])
             data = [{"index": index, "embedding": vector} for index, vector in enumerate(vectors)]

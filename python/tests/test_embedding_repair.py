@@ -142,8 +142,26 @@ def test_the_end_of_a_note_is_found_although_the_service_cuts_texts_silently(ser
         rf.memory.write("water", note + "water")
         assert search(rf, "water") == (["water"], 0)
         [(_, pieces), _] = service.requests
-        assert "".join(pieces) == note + "water" and max(map(len, pieces)) <= 1024
+        assert "".join(pieces) == note + "water" and max(map(len, pieces)) <= 512
     assert "values marked: 0" in memory(store, "embed")
     assert "values marked: 3" in memory(store, "embed", "--again")
     with serving(store, *service.options("a-256")) as rf:
         eventually(lambda: [search(rf, fact) for fact in ["coffee", "tea"]] == [(["coffee"], 0), (["tea"], 0)])
+
+
+def test_a_long_text_has_64_small_pieces_in_requests_of_32(service, store):
+    note = "Nothing new was agreed today. " * 1000
+    with serving(store, *service.options("a-64")) as rf:
+        rf.memory.write("note", note)
+    assert "".join(service.texts()) == note and max(map(len, service.texts())) <= 512
+    assert [len(texts) <= 32 for _, texts in service.requests] == [True, True]
+
+
+def test_a_batch_that_is_told_to_wait_is_not_sent_again_text_by_text(service, store):
+    for key in ["coffee", "tea"]:
+        memory(store, "put", key, key)
+    memory(store, "embed")
+    service.status = 429
+    with serving(store, *service.options("a-64")):
+        eventually(lambda: len(service.refused) >= 2)
+    assert service.refused[:2] == [["coffee", "tea"]] * 2

@@ -63,7 +63,8 @@ impl Snapshot {
             return Err(io::Error::new(ErrorKind::InvalidInput, problem));
         }
         if metadata.len() > MAX_BYTES {
-            let problem = format!("it is larger than {} MiB, and an update holds it in memory", MAX_BYTES >> 20);
+            let problem =
+                format!("it is larger than {} MiB, and an update holds it in memory", MAX_BYTES >> 20);
             return Err(io::Error::new(ErrorKind::InvalidInput, problem));
         }
         let mut content = Vec::new();

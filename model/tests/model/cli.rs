@@ -178,6 +178,9 @@ fn a_trace_file_is_printed_and_drawn_and_an_invalid_one_exits_with_2() {
         assert_eq!(explore(&["serve", "--port", "0", "--trace", &file]).status.code(), Some(2), "{name}");
     }
     assert_eq!(explore(&["draw", "/nowhere/at/all.json"]).status.code(), Some(2));
+    let huge = temp_path("huge");
+    std::fs::File::create(&huge).and_then(|file| file.set_len(1 << 30)).expect("written");
+    assert!(text(&explore(&["draw", &huge]).stderr).contains("less than 64 MiB"));
 }
 
 #[test]

@@ -124,7 +124,8 @@ pub(super) fn check(members: &[Member]) -> Vec<Finding> {
 }
 
 fn check_history(history: &History) -> Option<Finding> {
-    let why = "without compaction, every lock uses up space for good, until etcd refuses all writes of all clients";
+    let why =
+        "without compaction, every lock uses up space for good, until etcd refuses all writes of all clients";
     let next = "start every member with --auto-compaction-retention=1h; if it has that option, this finding ends \
                 with the first compaction";
     match *history {

@@ -84,7 +84,7 @@ pub(super) enum Action {
     Import {
         /// The file to read, or - for stdin.
         file: PathBuf,
-        /// Use one transaction, for less than 128 MiB. This holds the input in memory, and blocks a Redis server.
+        /// Use one transaction, for up to 1 GiB. This holds the input in memory, and blocks a Redis server.
         #[arg(long)]
         atomic: bool,
     },

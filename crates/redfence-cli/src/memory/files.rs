@@ -108,7 +108,7 @@ pub(super) async fn import(global: &GlobalArgs, store: &Arc<dyn Store>, path: &P
 }
 
 /// Without `--atomic`, a dump of any size is imported.
-const MAX_ATOMIC_BYTES: u64 = 128 << 20;
+const MAX_ATOMIC_BYTES: u64 = 1 << 30;
 
 /// Imports a dump in one transaction, even if it is larger than a default one.
 pub(super) async fn import_atomically(
@@ -116,13 +116,14 @@ pub(super) async fn import_atomically(
     store: &Arc<dyn Store>,
     path: &Path,
 ) -> Result<(), Failure> {
-    let mut input = Vec::new();
-    let read = open(path)?.take(MAX_ATOMIC_BYTES).read_to_end(&mut input);
-    if read.map_err(|error| unreadable(path, &error))? as u64 == MAX_ATOMIC_BYTES {
-        let what = format!("--atomic takes less than {} MiB; nothing was imported", MAX_ATOMIC_BYTES >> 20);
-        return Err(Failure::new(Exit::Usage, what).next("omit --atomic, which imports any size in batches"));
+    let mut input = open_seekable(path)?;
+    let bytes = input.seek(io::SeekFrom::End(0)).map_err(|error| unreadable(path, &error))?;
+    if bytes > MAX_ATOMIC_BYTES {
+        let what = format!("--atomic takes at most {} GiB; nothing was imported", MAX_ATOMIC_BYTES >> 30);
+        return Err(Failure::new(Exit::Usage, what).next("omit --atomic, to import any size in batches"));
     }
-    write(global, store, path, check(path, Box::new(io::Cursor::new(input)))?.atomically()).await
+    input.rewind().map_err(|error| unreadable(path, &error))?;
+    write(global, store, path, check(path, input)?.atomically()).await
 }
 
 /// Opens a regular file. Anything else can be read only once, and is copied first.

@@ -153,7 +153,11 @@ mod etcd {
         let url = &cluster.urls()[0];
         let is_reported = || {
             let (_, found) = redfence(&url.replace("http:", "etcd:"), &["doctor"]);
-            found["findings"].as_array().expect("findings").iter().any(|finding| finding["check"] == "compaction")
+            found["findings"]
+                .as_array()
+                .expect("findings")
+                .iter()
+                .any(|finding| finding["check"] == "compaction")
         };
         assert!(!is_reported());
         administer(url, async |etcd| {

@@ -138,7 +138,12 @@ impl<'a, T: Transaction> Write<'a, T> {
         author: Author<'_>,
         fence: Option<&Fence>,
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
-        self.commit(author, fence, if self.turn.is_some() { AfterWait::IsResent } else { AfterWait::IsRefused }).await
+        self.commit(
+            author,
+            fence,
+            if self.turn.is_some() { AfterWait::IsResent } else { AfterWait::IsRefused },
+        )
+        .await
     }
 
     async fn commit(

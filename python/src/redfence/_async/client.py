@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from functools import cached_property

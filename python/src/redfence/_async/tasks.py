@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import socket
 import traceback
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -47,7 +45,7 @@ from .pool import AsyncPool
 from .results import AsyncResultsUpdate, Result, given_results, note_results
 from .shutdown import AsyncShutdown, finish_cleanup
 from .spending import AsyncSpending
-from .transport import AsyncTransport, TurnHeaders, path
+from .transport import AsyncTransport, TurnHeaders, path, process_name
 from .values import AsyncValues
 from .waiting import AsyncBlock, AsyncWaitable
 from .worker import AsyncWorker, StopFlag

@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import os
-import socket
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from functools import cached_property
@@ -53,16 +52,16 @@ class BaseClient:
         self.transport = Transport(server.url if server else url, token, verify)
         if isinstance(server, Server):
             self.transport.endpoint.upgrade_advice = PROGRAM_ADVICE
-        self._name = name
+        self.transport.given_name = name
 
     @property
     def name(self) -> str:
-        """The holder name that waiters see."""
-        return self._name or f"{socket.gethostname()}/{os.getpid()}"
+        """The holder name that waiters see, and that the server logs with each write."""
+        return self.transport.name
 
     @name.setter
     def name(self, name: str) -> None:
-        self._name = name
+        self.transport.given_name = name
 
     @property
     @abstractmethod

@@ -46,6 +46,7 @@ class LongPoll:
             raise Rejected("wait cannot be combined with idempotency_key, which repeats the first result")
         self._transport = transport
         self._key = idempotency_key
+        self.has_callers_key = idempotency_key is not None
         self._check = check
         self._pause = 0.02
         self.sent = now()

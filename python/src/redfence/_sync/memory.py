@@ -286,7 +286,10 @@ class Memory(Values[T]):
 
         A value that is not JSON is returned as `str`, or as `bytes` if it is not UTF-8.
         """
-        params = {"text": text, "prefix": prefix}
+        if not isinstance(text, str):
+            raise TypeError(f"search takes a text, not a {type(text).__name__}; for a vector, use query(near=...)")
+        # The server reads this many keys for a page, however few it may return.
+        params = {"text": text, "prefix": prefix, "limit": 1000}
         while True:
             found = self._transport.call_again("GET", path("memory"), params=params).json()
             for item in self._items(found):

@@ -4,8 +4,6 @@
 
 from __future__ import annotations
 
-import os
-import socket
 import traceback
 import weakref
 from collections.abc import Callable, Iterator, Mapping
@@ -48,7 +46,7 @@ from .pool import Pool
 from .results import Result, ResultsUpdate, given_results, note_results
 from .shutdown import Shutdown, finish_cleanup
 from .spending import Spending
-from .transport import Transport, TurnHeaders, path
+from .transport import Transport, TurnHeaders, path, process_name
 from .values import Values
 from .waiting import Block, Waitable
 from .worker import StopFlag, Worker
@@ -141,7 +139,7 @@ class Tasks:
         milliseconds("max_pause", max_pause)
         if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
             raise Rejected(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
-        holder = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
+        holder = process_name() if holder is None else holder
         shutdown = Shutdown(grace) if concurrency is None else Pool(grace)
         outlasts_exits = concurrency is not None
         job = Job(self.name, function, max_hold, outlasts_exits, shutdown, ResultKeys(self.name), Failures())
@@ -212,7 +210,8 @@ class Tasks:
         at `None` drains its queue, unless `respect_backoff` is set.
 
         In a `with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
-        its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
+        its `idempotency_key` extends the first claim; if that has ended, its `held` is false, and its payload can be
+        empty.
         """
         ms = milliseconds("lease", lease)
         poll = LongPoll(self.transport, wait, idempotency_key)
@@ -244,7 +243,11 @@ class Tasks:
             withdraw = partial(cleanup.withdraw_claim, self.transport.endpoint, path("tasks", self.name), body)
             answer = poll.send(path("tasks", self.name, "claim"), body, withdraw)
             if answer.status_code != 204:
-                return Claim(self, answer.json(), poll.sent, ms, max_hold)
+                claimed = answer.json()
+                # The reply to the first send was lost, and its claim has ended since.
+                if claimed.get("ended") and not poll.has_callers_key:
+                    continue
+                return Claim(self, claimed, poll.sent, ms, max_hold)
             if not poll.continues():
                 return None
 

@@ -4,6 +4,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 from json import JSONEncoder
@@ -40,6 +42,16 @@ def path(*parts: str) -> str:
     return "/v1/" + "/".join([part.replace(".", "%2E") if part in (".", "..") else quote(part, "") for part in parts])
 
 
+def process_name() -> str:
+    """The default name of a lock's or a claim's holder."""
+    return f"{socket.gethostname()}/{os.getpid()}"
+
+
+@lru_cache(maxsize=64)
+def _user_agent(name: str) -> str:
+    return quote(name[:200], safe="/:@", errors="replace")
+
+
 def _lane(method: str, path: str, headers: Mapping[str, str] | None) -> str | None:
     """A holder must not queue behind requests that wait for it. Acquires have their own queues, extensions none."""
     if path.startswith(("/v1/leases", "/v1/leaders")):
@@ -59,6 +71,12 @@ class Transport:
         self.waiting: PerProcess[set[object]] = PerProcess(set)
         self.url = self.endpoint.url
         self.token = self.endpoint.token
+        self.given_name: str | None = None
+
+    @property
+    def name(self) -> str:
+        """How the client calls itself, as a holder and in the server's log of writes."""
+        return self.given_name or process_name()
 
     def call(
         self,
@@ -78,6 +96,8 @@ class Transport:
             raise RuntimeError("the client has been closed")
         if json is not None:
             content, headers = _to_json(json).encode(), {"content-type": "application/json", **(headers or {})}
+        if method != "GET" and path.startswith(("/v1/memory", "/v1/entries", "/v1/transactions", "/v1/tasks")):
+            headers = {"user-agent": _user_agent(self.name), **(headers or {})}
         if params:
             path += "?" + urlencode({k: str(v).lower() if isinstance(v, bool) else v for k, v in params.items()})
         exchange = Exchange(self.endpoint, self.endpoint.encode(method, path, headers, content or b""), timeout)

@@ -82,7 +82,8 @@ mod tests {
     fn a_document_is_escaped_as_the_operands_of_a_filter_are() {
         let characters: String = ('\0'..='\u{200}').chain("日本😀".chars()).collect();
         let all = json!({ &characters: [characters, { "": null }] }).to_string();
-        let numbers = r#"{"a": [1e2, -0, 0.10000000000000000001, 18446744073709551616, -9223372036854775808]}"#;
+        let numbers =
+            r#"{"a": [1e2, -0, 0.10000000000000000001, 18446744073709551616, -9223372036854775808]}"#;
         for text in [&all, numbers, r#" {"a": 1, "a": "\u00e9\ud83d\ude00\/"} "#] {
             assert_eq!(parsed(text), Some(escaped_json(serde_json::from_str(text).unwrap())), "{text}");
         }

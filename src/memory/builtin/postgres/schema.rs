@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
-use super::columns::{words};
-use super::document::document;
+use super::columns::words;
 use super::definitions::{MIGRATIONS, function_names};
+use super::document::document;
 use super::encoding::KeyEncoding;
 use super::fault::{SideEffect, convert_error};
 use super::transport::{Params, Transport};

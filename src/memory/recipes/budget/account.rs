@@ -193,7 +193,8 @@ mod tests {
         let held = Held { amount: 0, since_unix_ms: 0 };
         let reserved = (0..MAX_RESERVATIONS).map(|id| (id.to_string(), held.clone())).collect();
         let mut account = Some(Account { limit: 1, spent: 0, reserved, format: FormatVersion });
-        let mut apply = |request| BudgetCall { request, id: "new".to_owned(), unix_ms: 0 }.apply(&mut account);
+        let mut apply =
+            |request| BudgetCall { request, id: "new".to_owned(), unix_ms: 0 }.apply(&mut account);
         assert!(matches!(apply(Request::Reserve(1)), Outcome::TooManyReservations));
         assert!(apply(Request::Settle { id: "0".to_owned(), actual: 0 }).is_change());
         assert!(apply(Request::Reserve(1)).is_change());

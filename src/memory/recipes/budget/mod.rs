@@ -247,7 +247,9 @@ impl Budget {
                     BudgetError::Exceeded { asked, available, limit }
                 }
                 Outcome::TooManyReservations => BudgetError::memory(StoreError::Invalid {
-                    problem: format!("a budget can have at most {MAX_RESERVATIONS} open reservations; settle some first"),
+                    problem: format!(
+                        "a budget can have at most {MAX_RESERVATIONS} open reservations; settle some first"
+                    ),
                 }),
                 Outcome::Settled => BudgetError::Settled,
                 Outcome::NotOpen => BudgetError::NotOpen,

@@ -52,7 +52,9 @@ async fn history(client: &mut Client) -> History {
     let first_revision = GetOptions::new().with_revision(1).with_count_only().with_serializable();
     match client.get("redfence", Some(first_revision)).await {
         Ok(reply) => History::Whole { revisions: reply.header().map_or(0, ResponseHeader::revision) },
-        Err(Error::GRpcStatus(status)) if status.message().contains("has been compacted") => History::Compacted,
+        Err(Error::GRpcStatus(status)) if status.message().contains("has been compacted") => {
+            History::Compacted
+        }
         Err(_) => History::Unreadable,
     }
 }

@@ -35,5 +35,7 @@ pub(super) enum History {
     /// Reading keys needs a login.
     Unreadable,
     Compacted,
-    Whole { revisions: i64 },
+    Whole {
+        revisions: i64,
+    },
 }

@@ -179,7 +179,7 @@ fn both_protocols_share_holders_and_the_lease_limit() {
     daemon.acquire("c", 60_000, 0).expect_problem(429, "too_many_leases");
     assert_eq!(session.acquire("c")["code"], "busy");
     // Closing the session frees both its lock and its share of the limit.
-    session.send("DELETE", PLANNER, &Value::Null);
+    session.send("DELETE", PLANNER, &Value::Null).expect(204);
     wait_until(DEADLINE, || daemon.acquire("a", 60_000, 0).status == 201);
 }
 

@@ -62,7 +62,8 @@ pub(super) async fn submit<'a, T: Transaction>(
     write: &Write<'a, T>,
 ) -> Result<Submitted<'a>, T::Error> {
     let is_keyed = headers.contains_key(IDEMPOTENCY_KEY);
-    let agent = headers.get(USER_AGENT).map(|name| String::from_utf8_lossy(name.as_bytes())).unwrap_or_default();
+    let agent =
+        headers.get(USER_AGENT).map(|name| String::from_utf8_lossy(name.as_bytes())).unwrap_or_default();
     let author = Author { client, agent: &agent };
     let submitted = match server.fence(client, headers).await {
         Ok(fence) => match write.commit_in_turn(author, fence.as_ref()).await? {
