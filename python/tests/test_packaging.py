@@ -17,7 +17,8 @@ ROOT = Path(__file__).parents[2]
 
 def test_cargo_targets_that_the_sdist_omits_have_explicit_paths():
     """Cargo refuses a manifest if it has to search for a target's file and finds none."""
-    manifests = [path.read_text() for path in [ROOT / "Cargo.toml", *ROOT.glob("crates/*/Cargo.toml")]]
+    paths = [ROOT / "Cargo.toml", ROOT / "proto/Cargo.toml", *ROOT.glob("crates/*/Cargo.toml")]
+    manifests = [path.read_text() for path in paths]
     trimmed = "\n".join(text for text in manifests if "\ninclude = " in text)
     targets = re.findall(r"^\[\[(?:test|bench)\]\]\n((?:[^\[\n].*\n)+)", trimmed, re.MULTILINE)
     assert targets and [target for target in targets if "path = " not in target] == []

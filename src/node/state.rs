@@ -12,7 +12,7 @@ use super::keyspace::Keyspace;
 use super::reply::ErrorReply;
 use super::session::Session;
 
-/// The version of Redis whose answers this node gives; `tests/conformance` compares them.
+/// The version of Redis whose answers this node gives; `tests/redis/conformance` compares them.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
 /// The number of scripts kept for EVALSHA. Redis has no limit; this node evicts the oldest.

@@ -12,7 +12,7 @@ const FOLDERS: [&str; 11] = [
     "src/",
     "crates/",
     "model/",
-    "proof/",
+    "proto/",
     "tests/",
     "docs/",
     "deploy/",
@@ -83,7 +83,7 @@ fn paths_in_the_documents_exist() {
 #[test]
 fn every_message_quoted_for_troubleshooting_is_in_the_source() {
     let mut source = String::new();
-    for member in ["", "crates/redfence-cli", "crates/redfence-proto", "crates/redfence-server"] {
+    for member in ["", "crates/redfence-cli", "proto", "crates/redfence-server"] {
         shipped_code(&root().join(member).join("src"), &mut source);
     }
     let page = read(&root().join("docs/operations/troubleshooting.md"));
@@ -119,7 +119,8 @@ fn documents() -> Vec<PathBuf> {
     found.extend(pages_below(&root.join("tests")));
     let crates =
         fs::read_dir(root.join("crates")).expect("crates/").map(|entry| entry.expect("a crate").path());
-    let folders = ["", "examples/node", "model", "proof", "python", "python/tests"];
+    let folders =
+        ["", "examples/node", "model", "model/proof", "model/trace", "proto", "python", "python/tests"];
     let folders = folders.map(|folder| root.join(folder));
     for folder in folders.into_iter().chain(crates) {
         for entry in fs::read_dir(&folder).expect("a folder") {

@@ -9,14 +9,22 @@ use std::path::{Path, PathBuf};
 fn every_file_that_a_rule_points_at_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let safety = fs::read_to_string(root.join("docs/safety.md")).expect("docs/safety.md");
-    let folders =
-        ["src", "src/backend/redlock", "tests", "crates/redfence-proto/src", "crates/redfence-proto/tests"];
+    let folders = [
+        "src",
+        "src/backend/redlock",
+        "tests",
+        "tests/backends",
+        "tests/embedded",
+        "tests/redis",
+        "proto/src",
+        "proto/tests",
+    ];
     for line in safety.lines().filter(|line| rule(line).is_some()) {
         for path in
             line.split('`').skip(1).step_by(2).filter(|code| code.ends_with(".rs") || code.ends_with(".lua"))
         {
             // The table abbreviates the protocol crate's source folder as `proto/`.
-            let path = path.replacen("proto/", "crates/redfence-proto/src/", 1);
+            let path = path.replacen("proto/", "proto/src/", 1);
             let exists = |folder: &&str| root.join(folder).join(&path).exists();
             let found = path.contains('*') || folders.iter().chain(&[""]).any(exists);
             assert!(found, "{path} does not exist: {line}");
@@ -137,7 +145,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// All code: this library, its crates, the model, their tests, and the scripts.
 fn sources(root: &Path) -> Vec<(PathBuf, String)> {
-    let folders = ["src", "crates", "model", "tests", "benches", "examples", "python/src", "scripts", ".ci"];
+    let folders =
+        ["proto", "src", "crates", "model", "tests", "benches", "examples", "python/src", "scripts", ".ci"];
     let is_code = |path: &Path| {
         let end = path.extension().and_then(|end| end.to_str());
         matches!(end, None | Some("rs" | "lua" | "txt" | "c" | "mjs" | "py" | "js" | "trycmd"))
@@ -150,7 +159,8 @@ fn sources(root: &Path) -> Vec<(PathBuf, String)> {
 fn documents(root: &Path) -> Vec<(PathBuf, String)> {
     let is_document = |path: &Path| path.extension().is_some_and(|end| end == "md");
     let mut found = files(&root.join("docs"), &is_document);
-    let readmes = ["crates/redfence-cli/README.md", "model/README.md", "proof/README.md", "tests/README.md"];
+    let readmes =
+        ["crates/redfence-cli/README.md", "model/README.md", "model/proof/README.md", "tests/README.md"];
     for name in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].into_iter().chain(readmes) {
         found.push((root.join(name), fs::read_to_string(root.join(name)).expect(name)));
     }

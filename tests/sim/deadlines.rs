@@ -1,4 +1,4 @@
-//! The deadlines of the lock, in virtual time. `tests/live` runs the same situations on real servers, and
+//! The deadlines of the lock, in virtual time. `tests/redis/live` runs the same situations on real servers, and
 //! asserts only their order and outcome.
 
 use std::ops::RangeInclusive;

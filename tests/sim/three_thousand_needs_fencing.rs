@@ -1,5 +1,5 @@
 //! Three workers each increment one counter 1000 times, under partitions that turmoil simulates. The count is
-//! 3000 only if the store checks fencing tokens. `tests/partitions` shows the same on real Redis servers.
+//! 3000 only if the store checks fencing tokens. `tests/redis/partitions` shows the same on real Redis servers.
 //!
 //! The workers run the shipped client. The store is the specification `Guarded`, and is given no versions.
 //! This program shares its hosts and its checker with the other simulations, which `main.rs` runs.

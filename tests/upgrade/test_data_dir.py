@@ -26,7 +26,7 @@ def lease(recorded):
 @pytest.fixture
 def serve(program, recorded, tmp_path):
     """Starts a server on a copy of the directory, with its clock at some seconds after the recording."""
-    source, library = CHECKOUT / "crates/redfence-testing/src/servers/shifted_clock.c", tmp_path / "clock.so"
+    source, library = CHECKOUT / "tests/support/redfence-testing/src/servers/shifted_clock.c", tmp_path / "clock.so"
     subprocess.run([require("cc"), "-shared", "-fPIC", "-o", library, source], check=True)
     shutil.copytree(recorded / "data-dir", tmp_path / "data")
     shifted = replace(program, environment={"LD_PRELOAD": str(library), "REDFENCE_CLOCK": str(tmp_path / "clock")})

@@ -26,7 +26,7 @@ fn installed(path: &str) -> PathBuf {
 
 /// The sources of these programs.
 fn source(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/interop").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/redis/interop").join(path)
 }
 
 /// The command that runs a script's acquire-release pairs, if the package at `needs` is installed.

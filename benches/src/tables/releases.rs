@@ -10,7 +10,7 @@ const CALLS: usize = 5_000;
 pub(crate) fn report(rounds: usize) {
     let server = RedisServer::with(Options::new().append_only(false));
     let load = |text| server.ask::<String>(&["SCRIPT", "LOAD", text]);
-    let plain = include_str!("../../../crates/redfence-proto/src/node/lua/release.lua");
+    let plain = include_str!("../../../proto/src/node/lua/release.lua");
     let (shipped, plain) = (load(Script::Release.text()), load(plain));
     let script = |digest| vec![vec!["EVALSHA", digest, "1", "lock", "owner", "channel", "7 7"]];
     let publish = vec!["PUBLISH", "channel", "7 7"];

@@ -139,7 +139,7 @@ fn the_list_names_every_scenario_once() {
 
 #[test]
 fn a_trace_file_is_printed_and_drawn_and_an_invalid_one_exits_with_2() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/counterexamples");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/support/counterexamples");
     let file = folder.join("s3-empty-restart-mutual-exclusion.json");
     let file = file.to_str().expect("a plain path");
     let printed = explore(&["draw", file]);

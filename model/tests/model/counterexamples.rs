@@ -1,7 +1,7 @@
 //! The committed counterexamples, which other suites replay, match what the model finds.
 //!
 //! `REDFENCE_UPDATE=1 scripts/test --test model counterexamples::` writes them anew; look
-//! at each before committing it. `tests/replay` drives them on real nodes.
+//! at each before committing it. `tests/redis/replay` drives them on real nodes.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/counterexamples")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/support/counterexamples")
 }
 
 /// Formats a trace as JSON that is indented by two levels at most, so that each step and message is one line.

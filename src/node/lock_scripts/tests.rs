@@ -1,4 +1,4 @@
-//! Tests which calls the specification handles. `tests/conformance` compares its replies with those of Redis.
+//! Tests which calls the specification handles. `tests/redis/conformance` compares its replies with those of Redis.
 
 use super::*;
 use crate::node::reply::Reply;

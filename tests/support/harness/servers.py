@@ -12,7 +12,7 @@ from harness.programs import BINARY, built, missing
 
 
 class Backend:
-    """A lock service and a store that end with `stack`. tests/contract/program/backend.rs defines the kinds."""
+    """A lock service and a store that end with `stack`. tests/system/contract/program/backend.rs defines the kinds."""
 
     def __init__(self, stack: ExitStack, kind: str, *settings: str) -> None:
         command = [require_backend(kind), "backend", kind, *settings]

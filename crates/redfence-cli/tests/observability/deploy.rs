@@ -69,7 +69,7 @@ pub(crate) fn expressions_of_dashboard() -> Vec<String> {
     found.iter().map(|text| text.replace("$__rate_interval", "1m").replace("$instance", ".*")).collect()
 }
 
-/// A metric of the server, whose queries `tests/operations/test_dashboard.py` runs.
+/// A metric of the server, whose queries `tests/system/operations/test_dashboard.py` runs.
 const CLIENT_WRITES: &str = "redfence_client_writes_total";
 
 #[live(needs = require_nothing)]
