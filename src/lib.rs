@@ -69,7 +69,7 @@
 //! * **Dropping a guard or a pending acquisition releases the lock** in the background.
 //!
 //! The protocol is a set of state machines in the crate `redfence-proto`, which the model checker runs
-//! too. `docs/safety.md` states each rule, and `docs/limitations.md` explains what Redlock cannot do.
+//! too. `proto/safety.md` states each rule, and `docs/limitations.md` explains what Redlock cannot do.
 //!
 //! # Features
 //!

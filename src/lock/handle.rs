@@ -36,7 +36,7 @@ use crate::proto::redlock::Mode;
 ///
 /// A lock that relies on timeouts cannot exclude by itself: a holder may be paused for longer than
 /// its lease. Protect what must not be lost with the fencing token as well, on reads and on writes
-/// (`docs/safety.md`, `R9`).
+/// (`proto/safety.md`, `R9`).
 #[derive(Clone, Debug)]
 pub struct DistributedLock {
     pub(super) inner: Arc<Inner>,

@@ -29,7 +29,7 @@ impl LockRequest {
     /// ends. [`max_hold`](Self::max_hold) then counts from the end of the minimum hold.
     ///
     /// Storing the hold is retried for as long as the lease lasts, even after the timeout. Like any long TTL, the
-    /// hold is not protected beyond the quarantine if a quorum of Redis nodes loses its data; see `docs/safety.md`.
+    /// hold is not protected beyond the quarantine if a quorum of Redis nodes loses its data; see `proto/safety.md`.
     ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) {

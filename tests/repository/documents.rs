@@ -70,7 +70,7 @@ fn paths_in_the_documents_exist() {
                 // A README of a member names its own files; the table of rules names stores and
                 // tests from their folders.
                 let beside = file.with_file_name(path);
-                if !root.join(path).exists() && !beside.exists() && !file.ends_with("docs/safety.md") {
+                if !root.join(path).exists() && !beside.exists() && !file.ends_with("proto/safety.md") {
                     let _ = writeln!(problems, "{}:{number}: {path}", file.display());
                 }
             }

@@ -1,4 +1,4 @@
-//! Checks statements of the manual against the tree, such as that the files which `docs/safety.md` names
+//! Checks statements of the manual against the tree, such as that the files which `proto/safety.md` names
 //! exist.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 #[test]
 fn every_file_that_a_rule_points_at_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let safety = fs::read_to_string(root.join("docs/safety.md")).expect("docs/safety.md");
+    let safety = fs::read_to_string(root.join("proto/safety.md")).expect("proto/safety.md");
     let folders = [
         "src",
         "src/backend/redlock",

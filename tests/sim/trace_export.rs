@@ -1,4 +1,4 @@
-//! Exports a simulated run as a trace for the explorer (`docs/reference/traces.md`).
+//! Exports a simulated run as a trace for the explorer (`model/trace/README.md`).
 //!
 //! A trace shows one lock: its attempts, the nodes' replies, the accesses to its counter, and every fault.
 

@@ -48,7 +48,7 @@ impl fmt::Display for Ttl {
 /// The allowance for clock drift: a share of the TTL plus a constant.
 ///
 /// The default is 16% of the TTL plus 2 ms, since Redis expires keys with a granularity of about a millisecond. It
-/// covers a node's and a client's error together (`R4` in `docs/safety.md`): chrony changes a clock's rate by up to
+/// covers a node's and a client's error together (`R4` in `proto/safety.md`): chrony changes a clock's rate by up to
 /// a twelfth, so a slow client can measure 11/13 of what a fast node does. Tokens do not depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Drift {

@@ -1,7 +1,7 @@
 //! The experiment on real servers, under real faults: three worker processes, five nodes, one
 //! counter, 3 x 1000 increments.
 //!
-//! Rules R8, R9, R10 of `docs/safety.md`: under every fault of nodes, links, clocks and workers, fenced
+//! Rules R8, R9, R10 of `proto/safety.md`: under every fault of nodes, links, clocks and workers, fenced
 //! Redlock ends at exactly 3000. Where classic Redlock must lose updates, the tests provoke and report that.
 //! A test fails if its fault did not occur.
 //!

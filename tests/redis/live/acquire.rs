@@ -1,5 +1,5 @@
 //! Acquisition: quorums, outcomes and error messages (field reports, section A). Rules R1, R3, R8 of
-//! `docs/safety.md`.
+//! `proto/safety.md`.
 
 use std::time::Duration;
 

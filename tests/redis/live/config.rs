@@ -1,5 +1,5 @@
 //! Bad input gives a typed error with the offending values and a remedy, and changes nothing on the nodes.
-//! Rule R14 of `docs/safety.md`.
+//! Rule R14 of `proto/safety.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

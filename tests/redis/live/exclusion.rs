@@ -1,5 +1,5 @@
 //! Several clients compete for one lock, and the intervals in which they consider it theirs never overlap.
-//! Rule R3 of `docs/safety.md`.
+//! Rule R3 of `proto/safety.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

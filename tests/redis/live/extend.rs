@@ -1,4 +1,4 @@
-//! Manual extension, and the loss of a lease (field reports, section C). Rules R7, R11 of `docs/safety.md`.
+//! Manual extension, and the loss of a lease (field reports, section C). Rules R7, R11 of `proto/safety.md`.
 
 use std::time::Duration;
 

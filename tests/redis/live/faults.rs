@@ -1,4 +1,4 @@
-//! Basic locking, also with nodes that are dead, frozen or non-voting. Rules R1, R10 of `docs/safety.md`.
+//! Basic locking, also with nodes that are dead, frozen or non-voting. Rules R1, R10 of `proto/safety.md`.
 
 use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;

@@ -1,4 +1,4 @@
-//! Inspecting, listing and breaking locks. Rules R9 and R14 of `docs/safety.md`.
+//! Inspecting, listing and breaking locks. Rules R9 and R14 of `proto/safety.md`.
 
 use std::time::SystemTime;
 

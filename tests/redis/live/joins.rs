@@ -1,4 +1,4 @@
-//! Joins give a vote to nodes that are new, have restarted or have lost data. Rule R10 of `docs/safety.md`.
+//! Joins give a vote to nodes that are new, have restarted or have lost data. Rule R10 of `proto/safety.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

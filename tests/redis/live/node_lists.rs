@@ -1,5 +1,5 @@
 //! Inconsistent node lists give typed errors with a remedy, and nodes that deny `INFO` give a warning. Rule
-//! R10 of `docs/safety.md`.
+//! R10 of `proto/safety.md`.
 
 use redfence::DistributedLock;
 use redfence::lock::JoinOutcome;

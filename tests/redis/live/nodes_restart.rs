@@ -1,4 +1,4 @@
-//! Node restarts and lost connections (field reports, section G). Rule R10 of `docs/safety.md`.
+//! Node restarts and lost connections (field reports, section G). Rule R10 of `proto/safety.md`.
 
 use std::time::Duration;
 

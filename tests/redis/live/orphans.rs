@@ -1,5 +1,5 @@
 //! Dropped guards, cancelled waits, late grants and dropped clients leave no orphaned keys (field reports,
-//! section E). Rules R5, R12 of `docs/safety.md`.
+//! section E). Rules R5, R12 of `proto/safety.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! A release removes only the holder's own keys, reports its outcome, and leaves nothing behind (field
-//! reports, section D). Rules R6, R12, R14 of `docs/safety.md`.
+//! reports, section D). Rules R6, R12, R14 of `proto/safety.md`.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! Slow nodes cost time, not the lock. Rules R31 and R32 of `docs/safety.md`.
+//! Slow nodes cost time, not the lock. Rules R31 and R32 of `proto/safety.md`.
 
 use std::time::Duration;
 

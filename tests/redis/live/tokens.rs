@@ -1,5 +1,5 @@
 //! Each new holder gets a larger fencing token, whatever happens to single nodes. Rule R8 of
-//! `docs/safety.md`.
+//! `proto/safety.md`.
 
 use std::time::Duration;
 

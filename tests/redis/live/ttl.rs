@@ -1,5 +1,5 @@
 //! The TTL of lock keys: units, extreme values and wrong clocks (field reports, section B). Rules R2, R4 of
-//! `docs/safety.md`.
+//! `proto/safety.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

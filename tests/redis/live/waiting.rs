@@ -1,5 +1,5 @@
 //! Waiters are woken by releases, do not starve, cause little load and respect their timeouts (field reports,
-//! section F). Rule R13 of `docs/safety.md`.
+//! section F). Rule R13 of `proto/safety.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

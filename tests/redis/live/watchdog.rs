@@ -1,5 +1,5 @@
 //! Automatic extension survives errors, and stops when the hold ends (field reports, section C). Rules R7,
-//! R11 of `docs/safety.md`.
+//! R11 of `proto/safety.md`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};

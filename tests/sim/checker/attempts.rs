@@ -1,6 +1,6 @@
 //! Checks the outputs of each attempt against the replies that it has received.
 //!
-//! This restates the rules of `docs/safety.md` independently of the session: which replies a grant or an
+//! This restates the rules of `proto/safety.md` independently of the session: which replies a grant or an
 //! extension needs, how long it is valid, and when the holder must be notified of a loss.
 
 use std::collections::BTreeMap;

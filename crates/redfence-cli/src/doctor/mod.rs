@@ -248,6 +248,6 @@ fn print(diagnosis: &Diagnosis<'_>) {
     if diagnosis.findings.is_empty() {
         output::line("no problems found");
     } else if diagnosis.findings.iter().any(|finding| finding.why.contains(" (R")) {
-        output::line("\nR1 and so on are the rules in docs/safety.md");
+        output::line("\nR1 and so on are the rules in proto/safety.md");
     }
 }

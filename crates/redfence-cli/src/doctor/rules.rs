@@ -1,4 +1,4 @@
-//! The checks for Redis nodes. Rule numbers refer to `docs/safety.md`.
+//! The checks for Redis nodes. Rule numbers refer to `proto/safety.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

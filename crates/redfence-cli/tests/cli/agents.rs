@@ -1,5 +1,5 @@
 //! `redfence agents`: one process is killed and one frozen while holding a lock, and every document is stored
-//! once. Rule R9 of `docs/safety.md`: the store refuses the frozen agent's late write.
+//! once. Rule R9 of `proto/safety.md`: the store refuses the frozen agent's late write.
 
 #[cfg(target_os = "linux")]
 use std::io::{BufRead, BufReader};

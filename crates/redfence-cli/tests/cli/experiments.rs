@@ -1,4 +1,4 @@
-//! The results of `simulate` and `tour`. Rule R9 of `docs/safety.md`: the counter checks tokens on reads and
+//! The results of `simulate` and `tour`. Rule R9 of `proto/safety.md`: the counter checks tokens on reads and
 //! on writes.
 
 use std::collections::HashSet;

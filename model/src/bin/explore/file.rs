@@ -37,12 +37,12 @@ fn parse(text: &str) -> Result<Trace, String> {
         Some(SCHEMA) => {}
         Some(other) => {
             return Err(format!(
-                "its schema is `{other}`; only `{SCHEMA}` can be read (docs/reference/traces.md)"
+                "its schema is `{other}`; only `{SCHEMA}` can be read (model/trace/README.md)"
             ));
         }
         None => {
             return Err(format!(
-                "not a trace: it has no `schema`, which would be `{SCHEMA}` (docs/reference/traces.md)"
+                "not a trace: it has no `schema`, which would be `{SCHEMA}` (model/trace/README.md)"
             ));
         }
     }

@@ -85,7 +85,7 @@ enum Command {
         scenario: String,
         /// Name of the property; by default, the first that is expected to be violated, or else reached.
         property: Option<String>,
-        /// Print one JSON document, as described in docs/reference/traces.md.
+        /// Print one JSON document, as described in model/trace/README.md.
         #[arg(long)]
         json: bool,
         /// Draw the trace into this SVG file.
@@ -94,7 +94,7 @@ enum Command {
     },
     /// Print a trace from a file, or draw it: of the model, of a simulation or of a live run.
     Draw {
-        /// A redfence.trace/1 document, as described in docs/reference/traces.md.
+        /// A redfence.trace/1 document, as described in model/trace/README.md.
         file: PathBuf,
         /// Draw the trace into this SVG file.
         #[arg(long)]

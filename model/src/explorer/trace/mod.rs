@@ -1,5 +1,5 @@
 //! Records runs of the model as traces. The format, `redfence_trace::trace`, is independent of the model and
-//! is described in `docs/reference/traces.md`.
+//! is described in `model/trace/README.md`.
 
 mod messages;
 mod moment;

@@ -1,6 +1,6 @@
 //! The trace format: a run's steps, messages, leases and lock keys.
 //!
-//! The format is described in `docs/reference/traces.md`. The model, the simulation and the live tests all
+//! The format is described in `model/trace/README.md`. The model, the simulation and the live tests all
 //! write it, and the explorer draws it.
 
 mod difference;
