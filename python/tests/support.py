@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from urllib.parse import quote
 
 import redfence
-from redfence._collector import collector
+from redfence._leases.collector import collector
 
 # Only bounds a test that would otherwise hang.
 LIMIT = 60

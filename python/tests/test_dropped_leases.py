@@ -12,7 +12,7 @@ import pytest
 from support import eventually
 
 import redfence
-from redfence._tenure import Tenure
+from redfence._leases.tenure import Tenure
 
 # Each takes the client to acquire with, a blocking client, the name, and the options of `acquire`.
 ACQUIRES: dict[str, Callable[..., Any]] = {

@@ -11,7 +11,7 @@ from test_held_keys import is_free
 from test_updates import give_up, increment, leases, refusal, reserve, take_priority
 
 import redfence
-from redfence._threads import in_own_thread
+from redfence._runtime.threads import in_own_thread
 
 WARNING = "has starved"
 

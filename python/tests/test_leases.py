@@ -15,7 +15,7 @@ import pytest
 from support import LIMIT, collected, eventually, hasten, renewed
 
 import redfence
-from redfence._deadline import Deadline, now
+from redfence._runtime.deadline import Deadline, now
 
 
 def test_try_acquire_and_locked(rf, key):

@@ -11,7 +11,7 @@ from proxy import response
 from support import LIMIT, lose
 
 import redfence
-from redfence._deadline import Deadline, now
+from redfence._runtime.deadline import Deadline, now
 
 
 def test_a_lock_is_held_by_one_and_released_at_the_end(rf: redfence.Client, key: str) -> None:
@@ -59,7 +59,7 @@ def test_locks_on_crossing_sets_do_not_wait_for_each_other(rf: redfence.Client, 
 
 def test_the_deadline_counts_from_before_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
     sent = now() - 5
-    monkeypatch.setattr("redfence._deadline.now", lambda: sent + 5)
+    monkeypatch.setattr("redfence._runtime.deadline.now", lambda: sent + 5)
     deadline = Deadline(sent, {"elapsed_ms": 1_000, "validity_ms": 9_000})
     assert deadline.until == pytest.approx(sent + 0.84 + 9)
     # A late answer to an older heartbeat takes nothing back.

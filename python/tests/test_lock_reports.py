@@ -30,7 +30,7 @@ async def test_a_heartbeat_under_way_causes_no_loss(either, proxy, key, is_overd
     proxy.once("/heartbeat", delay)
     proxy.once("DELETE /v1/leases", find_keys_gone)
     if is_overdue:
-        monkeypatch.setattr("redfence._heartbeats.TIMEOUT", 0.2)
+        monkeypatch.setattr("redfence._leases.heartbeats.TIMEOUT", 0.2)
     try:
         async with entered(either.lock(key, ttl=300)) as lease:
             hasten(lease)

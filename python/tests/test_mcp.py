@@ -17,7 +17,7 @@ import pytest
 from support import LIMIT, eventually, waiters
 
 import redfence
-from redfence._deadline import now
+from redfence._runtime.deadline import now
 from redfence.server import binary
 
 from mcp import StdioServerParameters

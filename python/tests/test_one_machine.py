@@ -407,7 +407,7 @@ def test_a_worker_restarts_the_server_in_its_own_directory(public: Path) -> None
 
 @as_root
 def test_a_worker_that_cannot_restart_the_server_is_refused_with_advice(public: Path) -> None:
-    script = "import redfence._shared; redfence._shared.RESTART_TIMEOUT = 0" + PRELOADED
+    script = "import redfence._servers.shared; redfence._servers.shared.RESTART_TIMEOUT = 0" + PRELOADED
     ended = subprocess.run([sys.executable, "-c", script, public / "data", "crashes"], capture_output=True, text=True)
     assert "_Misconfigured: this process has changed its user" in ended.stderr.splitlines()[-1]
 

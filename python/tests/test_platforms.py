@@ -10,7 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 import redfence
-from redfence import _deadline, server
+from redfence import server
+from redfence._runtime import deadline as deadline_module
 
 
 def test_on_macos_a_deadline_passes_while_the_machine_sleeps(monkeypatch):
@@ -18,7 +19,7 @@ def test_on_macos_a_deadline_passes_while_the_machine_sleeps(monkeypatch):
     with monkeypatch.context() as macos:
         macos.setattr(sys, "platform", "darwin")
         macos.delattr(time, "CLOCK_BOOTTIME", raising=False)
-        module = runpy.run_path(_deadline.__file__)
+        module = runpy.run_path(deadline_module.__file__)
     # Only this copy of the module sees the imitated clocks.
     module["now"].__globals__["time"] = SimpleNamespace(monotonic=lambda: 100.0, clock_gettime=clocks.get)
     deadline = module["Deadline"](module["now"](), {"elapsed_ms": 0, "validity_ms": 6000})

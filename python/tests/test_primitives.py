@@ -12,7 +12,7 @@ from proxy import response
 from support import LIMIT, eventually, lose, waiters
 
 import redfence
-from redfence import _grant
+from redfence._leases import grant
 
 
 def test_a_set_is_one_request_with_a_token_for_each_name(flaky, proxy, key):
@@ -48,7 +48,7 @@ def test_releasing_one_lock_early_leaves_the_rest(rf, key):
 
 
 def test_a_timeout_after_several_requests_names_the_holder_and_leaves_nothing(rf, key, monkeypatch):
-    monkeypatch.setattr(_grant, "LONGEST_WAIT", 0.6)
+    monkeypatch.setattr(grant, "LONGEST_WAIT", 0.6)
     with redfence.Client(rf.url, name="other") as other, other.lock(f"{key}/b"):
         with pytest.raises(redfence.Busy) as busy, rf.lock_in_order([f"{key}/a", f"{key}/b"], wait=1.2, ttl=300):
             pass

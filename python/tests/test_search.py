@@ -84,7 +84,7 @@ def test_a_value_that_is_not_json_is_named(memory, key):
 
 @pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])
 def test_an_object_that_no_filter_finds_is_stored_with_one_warning(memory, key, number, caplog):
-    redfence._entries._warn_once.cache_clear()
+    redfence._memory.entries._warn_once.cache_clear()
     value = {"user": 7, "scores": [{"last": number}]}
     memory.get_or_fill(key, lambda: value)
     memory.write(key, value)

@@ -10,7 +10,7 @@ import pytest
 from support import eventually, waiters
 
 import redfence
-from redfence import _grant
+from redfence._leases import grant
 
 WORKER = """
 import sys, time, redfence
@@ -77,9 +77,9 @@ async def test_a_decorated_coroutine_runs_at_most_that_often_at_once(arf, key):
 
 
 def test_a_wait_of_many_requests_keeps_its_place(rf, nodes, key, monkeypatch):
-    monkeypatch.setattr(_grant, "LONGEST_WAIT", 0.6)
-    requests, request = [], _grant.Wanted.request
-    monkeypatch.setattr(_grant.Wanted, "request", lambda self, *args: requests.append(1) or request(self, *args))
+    monkeypatch.setattr(grant, "LONGEST_WAIT", 0.6)
+    requests, request = [], grant.Wanted.request
+    monkeypatch.setattr(grant.Wanted, "request", lambda self, *args: requests.append(1) or request(self, *args))
 
     def take_turn():
         with rf.lock(key, wait=None, note="first") as lease:

@@ -14,7 +14,7 @@ import pytest
 from harness.programs import require
 
 import redfence
-from redfence._deadline import now
+from redfence._runtime.deadline import now
 from redfence.server import binary
 
 

@@ -12,7 +12,7 @@ import pytest
 from support import LIMIT, eventually, renewed
 
 import redfence
-from redfence._settings import Settings
+from redfence._servers.settings import Settings
 
 pytestmark = pytest.mark.filterwarnings("error::redfence.SharingWarning")
 

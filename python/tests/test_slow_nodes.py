@@ -40,7 +40,7 @@ def test_a_block_ends_normally_although_the_nodes_pause_during_its_release(stack
 
 
 def test_the_late_response_to_a_heartbeat_counts(flaky, proxy, key, monkeypatch):
-    monkeypatch.setattr("redfence._heartbeats.TIMEOUT", 0.1)
+    monkeypatch.setattr("redfence._leases.heartbeats.TIMEOUT", 0.1)
     is_repeated = threading.Event()
 
     def answer_late(forward):

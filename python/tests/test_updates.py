@@ -14,8 +14,8 @@ from support import LIMIT, eventually
 
 import redfence
 from redfence._async import turn as async_turn
+from redfence._runtime.threads import in_own_thread
 from redfence._sync import turn
-from redfence._threads import in_own_thread
 
 HOUR_MS = 3_600_000
 
@@ -432,7 +432,7 @@ def test_an_explicit_wait_ends_with_busy(rf, flaky, key, update, wait, name):
 @pytest.mark.parametrize("options", [{}, {"wait": None}, {"wait": 60}])
 def test_only_an_explicit_wait_limits_the_wait_for_a_reservation(flaky, proxy, key, update, options, monkeypatch):
     clock = [0]
-    monkeypatch.setattr("redfence._patience.now", lambda: clock[-1])
+    monkeypatch.setattr("redfence._memory.patience.now", lambda: clock[-1])
     proxy.once("PUT", lambda forward: clock.append(100) or refusal(412, "conflict", version=0)(forward))
     with ExitStack() as expecting:
         if options.get("wait"):

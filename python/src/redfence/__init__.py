@@ -18,11 +18,11 @@ from ._async.election import AsyncCampaign, AsyncElection
 from ._async.leases import AsyncHandover, AsyncLease, AsyncLock, AsyncLocks, AsyncReadWriteLock, AsyncSemaphore
 from ._async.memory import AsyncItem, AsyncMemory
 from ._async.tasks import AsyncClaim, AsyncTasks
-from ._claim import ClaimLost
-from ._clients import AsyncClient, Client
-from ._leader import Leader
+from ._tasks.claim import ClaimLost
+from ._clients.forms import AsyncClient, Client
+from ._leases.leader import Leader
 from ._files.paths import path_name
-from ._start import local, local_async, shared, shared_async
+from ._clients.start import local, local_async, shared, shared_async
 from ._sync.budgets import Budget, Reservation
 from ._sync.election import Campaign, Election
 from ._sync.leases import Handover, Lease, Lock, Locks, ReadWriteLock, Semaphore

@@ -14,9 +14,9 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-from ._fork import in_forked_child, this_process
-from ._server_log import repeat_warnings
-from ._settings import Nodes, Settings
+from ._runtime.fork import in_forked_child, this_process
+from ._servers.server_log import repeat_warnings
+from ._servers.settings import Nodes, Settings
 from .errors import RedfenceError
 
 PROGRAM_ADVICE = (

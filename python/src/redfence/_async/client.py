@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from .._deadline import now
+from .._runtime.deadline import now
 from .._files.content import Format
-from .._grant import Grant
+from .._leases.grant import Grant
 from ..errors import NoQuorum, Rejected
 from ..server import PROGRAM_ADVICE, Server
 from .budgets import AsyncBudget
@@ -24,7 +24,7 @@ from .transport import RETRY_FOR, AsyncTransport, path
 from .waiting import sleep
 
 if TYPE_CHECKING:
-    from .._shared import SharedServer
+    from .._servers.shared import SharedServer
 
 
 class AsyncBaseClient:

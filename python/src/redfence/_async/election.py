@@ -8,11 +8,11 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 
-from .._deadline import now
 from .._http.exchange import TIMEOUT
-from .._leader import Leader
 from .._leases.decorator import F, locking
-from .._tenure import VOLUNTARY
+from .._leases.leader import Leader
+from .._leases.tenure import VOLUNTARY
+from .._runtime.deadline import now
 from ..errors import Fenced, LeaseLost, RedfenceError, _is_transient
 from .client_like import AsyncClientLike
 from .leases import AsyncLease, AsyncLock, _Granted

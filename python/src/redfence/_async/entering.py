@@ -10,8 +10,8 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from typing import Any, ParamSpec, TypeVar
 
-from .._grant import Grant
 from .._leases import enclosing
+from .._leases.grant import Grant
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])

@@ -13,7 +13,7 @@ from .._files.attempt import FileAttempt
 from .._files.content import Format, decode, encode
 from .._files.enclosing_run import EnclosingRun, enclosing_run
 from .._files.read_lease import OpenForWriting
-from .._grant import Grant
+from .._leases.grant import Grant
 from .._leases.nesting import Nesting
 from .._memory.fencing import update_limit
 from ..errors import AlreadyHeld, Conflict, Rejected, Unsupported

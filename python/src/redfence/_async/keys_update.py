@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from copy import deepcopy
 from typing import Any, TypeVar
 
-from .. import _outcomes
-from .._entries import refuse_erasure
+from .._http import outcomes
+from .._memory.entries import refuse_erasure
 from .._memory.fencing import Leases, under
 from ..errors import Conflict, Rejected, to_blob
 from .settled import settled
@@ -41,7 +41,7 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
         self._order = _checked(keys)
         super().__init__(values, self._order, wait, lease)
         self._change = change
-        self._idempotency_key = None if idempotency_key is None else _outcomes.checked(idempotency_key)
+        self._idempotency_key = None if idempotency_key is None else outcomes.checked(idempotency_key)
         self._result: dict[str, Any] = {}
         # `None` if the function has failed on values that are outdated.
         self._blobs: dict[str, Any] | None = None
@@ -90,7 +90,7 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
             return False
         # A refusal holds for good, but only for its attempt.
         body = {"expected": versions, "set": self._blobs, "attempt": jitter.getrandbits(53)}
-        mutation = _outcomes.write(self._idempotency_key, None)
+        mutation = outcomes.write(self._idempotency_key, None)
         with under(leases, writing=True) as headers:
             written = await self._send(leases, json=body, mutation=mutation, headers=headers, in_turn=in_turn)
         coverage = self.values._coverage(leases)
@@ -117,7 +117,7 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
         try:
             answer = await transport.call_again("POST", path("transactions"), leases=leases, **request)
         except Rejected as error:
-            if not _outcomes.is_reuse(error):
+            if not outcomes.is_reuse(error):
                 raise
             return None
         return dict(answer.json()["versions"])

@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from .._deadline import DRIFT_ALLOWANCE, Deadline, now
-from .._grant import milliseconds
-from .._heartbeats import Heartbeats
-from .._tenure import Tenure
+from .._leases.grant import milliseconds
+from .._leases.heartbeats import Heartbeats
+from .._leases.tenure import Tenure
+from .._runtime.deadline import DRIFT_ALLOWANCE, Deadline, now
 from ..errors import RedfenceError, Rejected, Unsupported
 
 # What the TTL of a hold allows for the time that storing it takes.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from .. import _outcomes
+from .._http import outcomes
 from .._http.exchange import Response
 from .transport import AsyncTransport
 
 
 async def mutate(transport: AsyncTransport, target: str, body: Any, key: str | None, method: str = "POST") -> Response:
     """Sends a change under an idempotency key, so that a repeated request has no second effect."""
-    return await transport.call_again(method, target, json=body, mutation=_outcomes.recipe(key))
+    return await transport.call_again(method, target, json=body, mutation=outcomes.recipe(key))

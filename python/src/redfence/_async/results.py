@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from .._entries import encoded, refuse_erasure
 from .._memory.coverage import Coverage
+from .._memory.entries import encoded, refuse_erasure
 from .._memory.fencing import Leases
 from ..errors import to_blob
 from .settled import settled

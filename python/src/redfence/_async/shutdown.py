@@ -10,10 +10,10 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from .._http.endpoint import Endpoint
+from .._runtime.threads import in_own_thread
 from .._tasks.cleanup import running as running_cleanups
 from .._tasks.max_hold import MaxHold
 from .._tasks.signals import Signals, Stopped, raise_now
-from .._threads import in_own_thread
 from .waiting import cancellations
 
 

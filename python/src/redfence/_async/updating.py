@@ -8,10 +8,10 @@ from collections.abc import Iterable, Mapping
 from contextlib import nullcontext, suppress
 from typing import Generic, TypeVar
 
-from .._deadline import now
 from .._memory import reservations
 from .._memory.fencing import Leases, each, has_lock, under, update_limit
-from .._patience import Patience
+from .._memory.patience import Patience
+from .._runtime.deadline import now
 from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown, _is_transient
 from .fallback import AsyncFallback
 from .transport import TurnHeaders

@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
-from .. import _outcomes
-from .._blocks import current_worker
-from .._deadline import now
-from .._entries import Embedding, refuse_erasure
+from .._http import outcomes
+from .._leases.blocks import current_worker
 from .._memory import reservations
+from .._memory.entries import Embedding, refuse_erasure
 from .._memory.fencing import Leases, each, has_lock, lock_name
+from .._runtime.deadline import now
 from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
 from .key_locks import AsyncPriorityWait, update_lock
 from .leases import AsyncLease
@@ -141,7 +141,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
                 "PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body
             )
         except Rejected as error:
-            if not _outcomes.is_reuse(error):
+            if not outcomes.is_reuse(error):
                 raise
             return False
         return True

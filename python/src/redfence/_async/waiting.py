@@ -7,13 +7,13 @@ from asyncio import sleep
 from collections.abc import Callable
 from contextlib import suppress
 
-from .._deadline import now
-from .._grant import Grant
 from .._http.exchange import Exchange
 from .._http.polling import ready
 from .._http.wait_checks import slices
-from .._tenure import VOLUNTARY
-from .._threads import in_own_thread
+from .._leases.grant import Grant
+from .._leases.tenure import VOLUNTARY
+from .._runtime.deadline import now
+from .._runtime.threads import in_own_thread
 
 __all__ = ["AsyncBlock", "AsyncWaitable", "cancellations", "complete", "run_blocking", "sleep"]
 

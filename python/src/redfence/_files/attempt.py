@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from .._fork import in_forked_child
+from .._runtime.fork import in_forked_child
 from ..errors import Unknown
 from . import snapshot
 from .snapshot import Snapshot

@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from .._deadline import now
-from .._fork import PerProcess
+from .._runtime.deadline import now
+from .._runtime.fork import PerProcess
 from ..errors import Rejected, Unsupported
 from .polling import ready
 

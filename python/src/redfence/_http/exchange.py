@@ -16,7 +16,7 @@ from typing import Any, Literal
 
 import httptools
 
-from .._deadline import now
+from .._runtime.deadline import now
 from ..errors import RedfenceError, Unavailable, Unknown, Unsupported, _Misconfigured, from_answer
 from .endpoint import Address, Endpoint
 

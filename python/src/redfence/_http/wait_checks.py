@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from .._deadline import now
+from .._runtime.deadline import now
 
 # How often a wait calls its check, in seconds.
 INTERVAL = 0.25

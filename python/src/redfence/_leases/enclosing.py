@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from contextvars import ContextVar
 from functools import partial
 
-from .._blocks import current_worker
-from .._fork import this_process
-from .._grant import Grant
 from .._http.endpoint import Identity
-from .._tenure import Tenure
+from .._runtime.fork import this_process
 from ..errors import LeaseLost
+from .blocks import current_worker
+from .grant import Grant
 from .read_versions import Entry, ReadVersions
+from .tenure import Tenure
 
 # The innermost comes last.
 _scopes: ContextVar[tuple[Scope, ...]] = ContextVar("redfence scopes", default=())

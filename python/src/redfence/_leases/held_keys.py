@@ -9,8 +9,8 @@ import json
 import math
 from collections.abc import Callable
 
-from .._deadline import now
 from .._http.endpoint import Endpoint
+from .._runtime.deadline import now
 
 # The server holds a key for at most this many seconds without a renewal.
 PERIOD = 10.0

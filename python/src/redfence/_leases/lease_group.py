@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Generic, TypeVar
 
-from .._deadline import now
-from .._grant import Grant
-from .._heartbeats import Heartbeats
+from .._runtime.deadline import now
+from .grant import Grant
+from .heartbeats import Heartbeats
 from .held_keys import HeldKeys
 
 L = TypeVar("L", bound=Grant)

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 from weakref import WeakSet, WeakValueDictionary
 
-from .._blocks import current_worker
-from .._tenure import VOLUNTARY, Tenure
 from ..errors import AlreadyHeld, Busy
+from .blocks import current_worker
+from .tenure import VOLUNTARY, Tenure
 
 # Each tenure keeps its own group alive.
 _groups: WeakValueDictionary[object, WeakSet[Tenure]] = WeakValueDictionary()

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from .._blocks import current_worker
+from .blocks import current_worker
 
 # How many keys are remembered where no maximum hold limits them.
 _MAX_KEYS = 100_000

@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 
-from .._deadline import now
-from .._grant import Grant
-from .._tenure import Tenure
+from .._runtime.deadline import now
 from ..errors import LeaseLost
+from .grant import Grant
+from .tenure import Tenure
 
 _current: ContextVar[Run | None] = ContextVar("redfence run", default=None)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from .._blocks import current_worker
-from .._grant import Grant
 from .._http.endpoint import Identity
 from .._leases import enclosing
+from .._leases.blocks import current_worker
+from .._leases.grant import Grant
 from .._leases.read_versions import Entry, Rank, Read, ReadVersions, new_read
 from ..errors import Conflict, Fenced
 from .fencing import Leases, each, lock_name

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from .._claim import ClaimGrant
-from .._grant import Grant
+from .._leases.grant import Grant
 from .._leases.runs import UpdateLimit, current_run
-from .._tenure import deferring_losses
+from .._leases.tenure import deferring_losses
+from .._tasks.claim import ClaimGrant
 from ..errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]

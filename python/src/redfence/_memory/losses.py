@@ -5,7 +5,7 @@ It is both the loss and the failure, so that a handler of either catches it.
 
 from __future__ import annotations
 
-from .._claim import ClaimLost
+from .._tasks.claim import ClaimLost
 from ..errors import LeaseLost, NoQuorum, RedfenceError, Unavailable, Unknown
 from .fencing import Leases, each
 

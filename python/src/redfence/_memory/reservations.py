@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from .._blocks import current_worker
+from .._leases.blocks import current_worker
 
 _held: list[tuple[object, str, object]] = []
 

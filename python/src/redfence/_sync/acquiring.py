@@ -7,12 +7,12 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from .._deadline import DRIFT_ALLOWANCE, now
-from .._grant import Wanted
 from .._http.exchange import TIMEOUT, Response
+from .._leases.grant import Wanted
 from .._leases.nesting import Nesting
+from .._leases.tenure import lease_path
 from .._memory.losses import combined, first_loss
-from .._tenure import lease_path
+from .._runtime.deadline import DRIFT_ALLOWANCE, now
 from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot
 from .transport import Transport

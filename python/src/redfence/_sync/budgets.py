@@ -9,10 +9,10 @@ from functools import partial
 from types import TracebackType
 from typing import Any, cast
 
-from .. import _outcomes
-from .._fork import this_process
-from .._grant import milliseconds
+from .._http import outcomes
 from .._http.exchange import Response
+from .._leases.grant import milliseconds
+from .._runtime.fork import this_process
 from .._tasks import cleanup
 from .._tasks.account import Account
 from ..errors import (
@@ -107,7 +107,7 @@ class Reservation:
         body = {"reservation": self._reserved, "spent": _whole(spent), "in_full": in_full}
         transport = self._budget.transport
         target = path("budgets", self._budget.name, "settle")
-        key = _outcomes.checked(idempotency_key)
+        key = outcomes.checked(idempotency_key)
         try:
             answer = mutate(transport, target, body, key)
         except (AboveReservation, Settled):

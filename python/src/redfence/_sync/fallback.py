@@ -13,12 +13,12 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-from .._blocks import current_worker
-from .._deadline import now
+from .._leases.blocks import current_worker
 from .._leases.lease_group import LeaseGroup
 from .._leases.runs import UpdateLimit
 from .._memory.fencing import Leases, each, lock_name
-from .._patience import Patience
+from .._memory.patience import Patience
+from .._runtime.deadline import now
 from ..errors import Busy, RedfenceError
 from .key_locks import PriorityWait, ReservationWait, update_lock
 from .leases import Lease

@@ -13,14 +13,14 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Any
 
-from .._blocks import OpenBlocks, Site
-from .._deadline import now
+from .._leases.blocks import OpenBlocks, Site
+from .._runtime.deadline import now
 from .._leases import enclosing
 from .._leases.decorator import F, locking
-from .._grant import Wanted, milliseconds, permit_name, read_ticket
+from .._leases.grant import Wanted, milliseconds, permit_name, read_ticket
 from .._leases.nesting import Nesting
 from .._leases.runs import current_run
-from .._tenure import VOLUNTARY, Tenure, lease_path
+from .._leases.tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Unknown, _is_transient
 from .acquiring import refreshed, request
 from .client_like import ClientLike

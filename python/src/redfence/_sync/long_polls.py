@@ -8,11 +8,10 @@ import math
 from collections.abc import Callable
 from typing import Any
 
-from .. import _outcomes
-from .._deadline import now
-from .._grant import milliseconds
-from .._http import wait_checks
+from .._http import outcomes, wait_checks
 from .._http.exchange import TIMEOUT, Response
+from .._leases.grant import milliseconds
+from .._runtime.deadline import now
 from ..errors import Rejected
 from .transport import Transport
 from .waiting import sleep
@@ -55,7 +54,7 @@ class LongPoll:
 
     def send(self, target: str, body: dict[str, Any], withdraw: Callable[[str], None]) -> Response:
         """Sends the next request. If that is interrupted, `withdraw` gets its idempotency key."""
-        mutation = _outcomes.recipe(self._key)
+        mutation = outcomes.recipe(self._key)
         self.sent, waiting = now(), self._transport.waiting.get()
         longest = LONGEST_REQUEST if self._check is None else LONGEST_WORKER_REQUEST
         wait = 0.0 if len(waiting) >= MAX_WAITING else max(0.0, min(self._until - self.sent, longest))

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, cast
 
-from .._entries import Embedding, Vector, encoded, vector
+from .._memory.entries import Embedding, Vector, encoded, vector
 from .._leases.read_versions import Rank
 from .._memory.fencing import Leases, has_lock, under
-from .._patience import DefaultWait
+from .._memory.patience import DefaultWait
 from ..errors import NotJSON, Rejected, from_blob
 from .client_like import ClientLike
 from .keys_update import Change, KeysUpdate

@@ -15,7 +15,7 @@ from contextvars import copy_context
 from queue import Empty, SimpleQueue
 from typing import Any, NoReturn
 
-from .._deadline import now
+from .._runtime.deadline import now
 from .._tasks.max_hold import MaxHold
 from .._tasks.signals import Stopped, raise_now
 from .shutdown import Shutdown

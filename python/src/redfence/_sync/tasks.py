@@ -12,21 +12,21 @@ from functools import partial
 from types import TracebackType
 from typing import Any, cast, overload
 
-from .. import _outcomes
-from .._blocks import current_worker, entered_in_generator
-from .._claim import ClaimGrant
-from .._deadline import now
-from .._grant import milliseconds
+from .._http import outcomes
 from .._leases import enclosing
+from .._leases.blocks import current_worker, entered_in_generator
+from .._leases.grant import milliseconds
+from .._leases.tenure import VOLUNTARY, deferring_losses
 from .._memory.coverage import Coverage
 from .._memory.fencing import Leases, each, note_refusal, under
 from .._memory.losses import combined
+from .._runtime.deadline import now
 from .._tasks import cleanup
 from .._tasks.backoff import MAX_PAUSE, Backoff, Failures
+from .._tasks.claim import ClaimGrant
 from .._tasks.returned_results import ResultKeys
 from .._tasks.signals import is_shutdown
 from .._tasks.status import DeadTask, OpenTask, TaskStatus, task_status
-from .._tenure import VOLUNTARY, deferring_losses
 from ..errors import (
     Conflict,
     LeaseLost,
@@ -546,7 +546,7 @@ class Claim(ClaimGrant, Waitable):
                     json=body,
                     headers=headers,
                     in_turn=in_turn,
-                    mutation=_outcomes.recipe(key),
+                    mutation=outcomes.recipe(key),
                     leases=lease,
                 )
         except StaleClaim as error:

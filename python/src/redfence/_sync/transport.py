@@ -12,14 +12,14 @@ from json import JSONEncoder
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from .._deadline import now
+from .._runtime.deadline import now
 from .._http.endpoint import Endpoint
 from .._http.exchange import TIMEOUT, Exchange, Response
 from .._memory.fencing import Leases
-from .._fork import PerProcess
-from .._heartbeats import Heartbeats
+from .._runtime.fork import PerProcess
+from .._leases.heartbeats import Heartbeats
 from .._memory.losses import combined, first_loss
-from .._outcomes import Mutation
+from .._http.outcomes import Mutation
 from ..errors import Busy, RedfenceError, Rejected, Unavailable, Unknown, _is_transient
 from .queues import slot
 from .shutdown import finish_cleanup

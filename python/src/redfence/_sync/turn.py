@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
-from .._deadline import now
 from .._leases.held_keys import PERIOD, HeldKeys
 from .._memory.fencing import Leases
-from .._patience import Patience
+from .._memory.patience import Patience
+from .._runtime.deadline import now
 from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot, turn
 from .transport import Transport, TurnHeaders, path

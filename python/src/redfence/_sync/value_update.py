@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
-from .. import _outcomes
-from .._blocks import current_worker
-from .._deadline import now
-from .._entries import Embedding, refuse_erasure
+from .._http import outcomes
+from .._leases.blocks import current_worker
 from .._memory import reservations
+from .._memory.entries import Embedding, refuse_erasure
 from .._memory.fencing import Leases, each, has_lock, lock_name
+from .._runtime.deadline import now
 from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
 from .key_locks import PriorityWait, update_lock
 from .leases import Lease
@@ -142,7 +142,7 @@ class ValueUpdate(Update[T]):
                 "PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body
             )
         except Rejected as error:
-            if not _outcomes.is_reuse(error):
+            if not outcomes.is_reuse(error):
                 raise
             return False
         return True

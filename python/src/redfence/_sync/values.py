@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from .. import _outcomes
-from .._entries import Embedding, attributes
+from .._http import outcomes
 from .._memory.coverage import Coverage
+from .._memory.entries import Embedding, attributes
 from .._memory.fencing import Leases, under
 from ..errors import Conflict, LeaseLost, NotJSON, Rejected, from_blob, to_blob
 from .client_like import ClientLike
@@ -114,7 +114,7 @@ class Values(Generic[T]):
         in_turn: TurnHeaders | None = None,
         **body: Any,
     ) -> int:
-        mutation = _outcomes.write(idempotency_key, expected)
+        mutation = outcomes.write(idempotency_key, expected)
         coverage = self._coverage(lease)
 
         def send(headers: dict[str, str], leases: Leases | None) -> int:
@@ -152,13 +152,13 @@ class Values(Generic[T]):
 
     def _is_used(self, key: str, idempotency_key: str, leases: Leases | None) -> bool:
         """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
-        headers = {"if-match": f'"{UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
+        headers = {"if-match": f'"{UNREACHABLE}"', "idempotency-key": outcomes.checked(idempotency_key)}
         target = path("memory", key)
         try:
             self._transport.call_again("DELETE", target, headers=headers, leases=leases, read_only=True)
         except Conflict:
             return False
         except Rejected as error:
-            if not _outcomes.is_reuse(error):
+            if not outcomes.is_reuse(error):
                 raise
         return True

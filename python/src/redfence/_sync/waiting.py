@@ -7,10 +7,10 @@ from collections.abc import Callable
 from time import sleep
 from typing import TypeVar
 
-from .._grant import Grant
 from .._http.exchange import Exchange
 from .._http.polling import ready
 from .._http.wait_checks import slices
+from .._leases.grant import Grant
 
 __all__ = ["Block", "Waitable", "complete", "run_blocking", "sleep"]
 

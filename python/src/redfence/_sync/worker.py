@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from .._deadline import now
 from .._http.wait_checks import WaitEnded
 from .._leases import enclosing
+from .._runtime.deadline import now
 from .._tasks.backoff import Backoff
 from ..errors import Exceeded, RedfenceError, StaleClaim, _is_transient
 from .attempt import Attempt, Job

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .. import _outcomes
+from .._http import outcomes
 from .._http.endpoint import Endpoint
 from .._http.exchange import Exchange, Response
 from .._sync.waiting import complete
@@ -34,7 +34,7 @@ _running: dict[threading.Thread, Endpoint] = {}
 
 def send(endpoint: Endpoint, target: str, body: Mapping[str, Any], key: str | None = None) -> None:
     """Sends a request in the background."""
-    _start(endpoint, lambda: _post(endpoint, target, body, _outcomes.checked(key)))
+    _start(endpoint, lambda: _post(endpoint, target, body, outcomes.checked(key)))
 
 
 def release(endpoint: Endpoint, lease_path: str) -> None:
@@ -49,7 +49,7 @@ def give_back(endpoint: Endpoint, target: str, body: Mapping[str, Any]) -> None:
     def finish() -> None:
         for thread in earlier:
             thread.join()
-        _post(endpoint, target, body, _outcomes.checked(None))
+        _post(endpoint, target, body, outcomes.checked(None))
 
     _start(endpoint, finish, GIVE_BACK_THREAD)
 
@@ -61,7 +61,7 @@ def withdraw_reservation(endpoint: Endpoint, budget: str, body: Mapping[str, Any
         unknown = {"reservation": {"id": "", "amount": 0}, "spent": 0}
         if _was_decided(endpoint, f"{budget}/settle", unknown, key):
             reservation = _post(endpoint, f"{budget}/reserve", body, key).json()
-            _post(endpoint, f"{budget}/settle", {"reservation": reservation, "spent": 0}, _outcomes.checked(None))
+            _post(endpoint, f"{budget}/settle", {"reservation": reservation, "spent": 0}, outcomes.checked(None))
 
     _start(endpoint, withdraw)
 
@@ -73,7 +73,7 @@ def withdraw_claim(endpoint: Endpoint, queue: str, body: Mapping[str, Any], key:
         if _was_decided(endpoint, f"{queue}/retry", {"task": os.urandom(16).hex()}, key):
             claimed = _post(endpoint, f"{queue}/claim", body, key).json()
             back = {"task": claimed["task"], "number": claimed["number"], "interrupted": True}
-            _post(endpoint, f"{queue}/give-back", back, _outcomes.checked(None))
+            _post(endpoint, f"{queue}/give-back", back, outcomes.checked(None))
 
     _start(endpoint, withdraw)
 
@@ -90,7 +90,7 @@ def _was_decided(endpoint: Endpoint, target: str, harmless: Mapping[str, Any], k
     except RedfenceError as error:
         if _is_transient(error):
             raise
-        return _outcomes.is_reuse(error)
+        return outcomes.is_reuse(error)
     return False
 
 

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NoReturn
 
-from .._claim import ClaimGrant
-from .._deadline import now
 from .._leases.runs import Run
+from .._runtime.deadline import now
 from . import cleanup
+from .claim import ClaimGrant
 
 
 class MaxHold:

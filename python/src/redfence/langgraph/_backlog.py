@@ -16,8 +16,8 @@ from weakref import WeakValueDictionary
 
 from langchain_core.runnables import RunnableConfig
 
-from .._deadline import now
-from .._fork import PerProcess
+from .._runtime.deadline import now
+from .._runtime.fork import PerProcess
 
 MAX_WAIT = 5.0
 POLL_INTERVAL = 0.002

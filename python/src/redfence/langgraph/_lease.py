@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 from langchain_core.runnables import RunnableConfig
 
-from .._grant import Grant
+from .._leases.grant import Grant
 
 # LangGraph omits keys that start with `__pregel_` from checkpoints and from stream output.
 LEASE = "__pregel_redfence_lease"

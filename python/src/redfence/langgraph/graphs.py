@@ -12,7 +12,7 @@ from langgraph.pregel import Pregel
 from langgraph.pregel.protocol import PregelProtocol
 
 from .. import Client
-from .._grant import Grant
+from .._leases.grant import Grant
 from . import _lease
 from ._premise import UPDATE, Premise
 from ._streams import Relay, closed_when_idle

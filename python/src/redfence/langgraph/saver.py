@@ -22,7 +22,7 @@ from langgraph.checkpoint.base import (
 from langgraph.checkpoint.serde.base import SerializerProtocol
 
 from .. import Client
-from .._deadline import now
+from .._runtime.deadline import now
 from ._async.versions import AsyncVersions
 from ._backlog import POLL_INTERVAL, overlapping
 from ._conflict import CheckpointConflict

@@ -23,7 +23,7 @@ from langgraph.store.base import (
 )
 
 from .. import Client
-from .._threads import in_own_thread
+from .._runtime.threads import in_own_thread
 from ._async.items import AsyncItems
 from ._index import Index, Vectors
 from ._layout import Keys, seconds, stored

@@ -7,7 +7,7 @@ from __future__ import annotations
 from langchain_core.runnables import RunnableConfig
 
 from ... import Client
-from ..._grant import Grant
+from ..._leases.grant import Grant
 from ...errors import Conflict
 from .._conflict import CheckpointConflict
 from .._lease import lease_on

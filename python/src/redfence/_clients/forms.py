@@ -9,10 +9,10 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, TypeVar
 
-from ._async.client import AsyncBaseClient
-from ._async.transport import AsyncTransport
-from ._sync.client import BaseClient
-from ._sync.transport import Transport
+from .._async.client import AsyncBaseClient
+from .._async.transport import AsyncTransport
+from .._sync.client import BaseClient
+from .._sync.transport import Transport
 
 C = TypeVar("C")
 

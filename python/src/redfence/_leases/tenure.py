@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from typing import Any
 from urllib.parse import quote
 
-from ._blocks import Site, current_worker
-from ._deadline import Deadline, now
+from .._runtime.deadline import Deadline, now
+from .blocks import Site, current_worker
 
 # The reasons for the end of a lease that its holder chose.
 VOLUNTARY = ("released", "detached")

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, SupportsFloat
 
-from ._grant import milliseconds
-from .errors import Rejected
+from .._leases.grant import milliseconds
+from ..errors import Rejected
 
 Vector = Iterable[SupportsFloat]
 Embedding = Vector | Iterable[Vector]

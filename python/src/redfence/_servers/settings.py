@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from .errors import Rejected, SharingWarning
+from ..errors import Rejected, SharingWarning
 
 Nodes = str | Iterable[str]
 

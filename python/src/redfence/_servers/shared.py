@@ -20,11 +20,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ._deadline import now
-from ._server_log import repeat_warnings
-from ._settings import Settings
-from .errors import RedfenceError, Rejected, Unavailable, Unsupported, _Misconfigured
-from .server import PROGRAM_ADVICE, binary
+from .._runtime.deadline import now
+from ..errors import RedfenceError, Rejected, Unavailable, Unsupported, _Misconfigured
+from ..server import PROGRAM_ADVICE, binary
+from .server_log import repeat_warnings
+from .settings import Settings
 
 EXIT_CONFIGURATION = 78
 

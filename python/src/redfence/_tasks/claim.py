@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
-from ._grant import Grant
-from ._heartbeats import Heartbeats
-from ._leases.runs import Run
-from .errors import LeaseLost, StaleClaim, Unsupported, from_blob
+from .._leases.grant import Grant
+from .._leases.heartbeats import Heartbeats
+from .._leases.runs import Run
+from ..errors import LeaseLost, StaleClaim, Unsupported, from_blob
 
 
 class ClaimLost(LeaseLost, StaleClaim):

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NoReturn
 
-from ._deadline import now
-from ._fork import this_process
-from ._heartbeats import Heartbeats
-from ._leases.read_versions import ReadVersions
-from ._tenure import VOLUNTARY, Tenure
-from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, Unsupported, _is_transient
+from .._runtime.deadline import now
+from .._runtime.fork import this_process
+from .heartbeats import Heartbeats
+from .read_versions import ReadVersions
+from .tenure import VOLUNTARY, Tenure
+from ..errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, Unsupported, _is_transient
 
 # The server waits for no longer than this in one request.
 LONGEST_WAIT = 60.0

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ._deadline import now
+from .._runtime.deadline import now
 
 
 class DefaultWait(int):

@@ -19,15 +19,15 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any
 
-from ._collector import collector
-from ._deadline import now
-from ._fork import this_process
-from ._http.endpoint import Endpoint
-from ._http.exchange import TIMEOUT, Exchange
-from ._http.polling import ready
-from ._leases.held_keys import HeldKeys
-from ._tenure import Tenure, lease_path
-from .errors import LeaseLost, RedfenceError, _is_transient
+from .._http.endpoint import Endpoint
+from .._http.exchange import TIMEOUT, Exchange
+from .._http.polling import ready
+from .._runtime.deadline import now
+from .._runtime.fork import this_process
+from ..errors import LeaseLost, RedfenceError, _is_transient
+from .collector import collector
+from .held_keys import HeldKeys
+from .tenure import Tenure, lease_path
 
 MAX_CONCURRENT_HEARTBEATS = 32
 

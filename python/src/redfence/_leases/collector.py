@@ -11,8 +11,8 @@ import math
 import threading
 import time
 
-from ._deadline import now
-from ._fork import PerProcess
+from .._runtime.deadline import now
+from .._runtime.fork import PerProcess
 
 # The largest share of a process's time to spend on these collections.
 DUTY_CYCLE = 0.01

@@ -8,11 +8,11 @@ import warnings
 import weakref
 from pathlib import Path
 
-from ._clients import AsyncClient, Client
-from ._deadline import now
-from ._settings import Nodes, Settings, warn_of_ignored_name
-from .errors import Rejected, SharingWarning, Unsupported
-from .server import Server
+from .._runtime.deadline import now
+from .._servers.settings import Nodes, Settings, warn_of_ignored_name
+from ..errors import Rejected, SharingWarning, Unsupported
+from ..server import Server
+from .forms import AsyncClient, Client
 
 
 def shared(
@@ -100,7 +100,7 @@ def _shared(
         return Client()
     if os.name != "posix":
         raise Unsupported("shared() needs Linux or macOS; on Windows, use WSL, or set REDFENCE_URL to a server")
-    from ._shared import SharedServer
+    from .._servers.shared import SharedServer
 
     settings = Settings.of(nodes, store, restart)
     if not settings.store.startswith("sqlite:"):

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .errors import Conflict, RedfenceError, Rejected, Unknown
+from ..errors import Conflict, RedfenceError, Rejected, Unknown
 
 # How long the server keeps the results of budget and task calls, with a margin for clock error.
 RECIPE_RECEIPT_SECONDS = 540.0

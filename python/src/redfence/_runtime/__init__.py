@@ -1,0 +1,1 @@
+"""Clocks, forks and threads, as the rest of the client needs them."""

@@ -1,0 +1,1 @@
+"""Finds or starts a server on this machine."""
