@@ -8,6 +8,9 @@ use serde_json::Value;
 
 use crate::imports::{Graph, cycles, graph};
 
+/// The top-level folders that contain packages, lowest first. `src` stands for the package at the root.
+const FOLDERS: [&str; 6] = ["proto", "src", "model", "crates", "tests", "benches"];
+
 /// The layers of the library, lowest first.
 const LIBRARY_LAYERS: [&str; 8] =
     ["lease/", "net/", "backend/", "lock/", "primitives/", "files/", "memory/", "health.rs"];
@@ -25,11 +28,30 @@ const MEMORY: &str = "memory/";
 /// The folders of the memory module, lowest first.
 const MEMORY_LAYERS: [&str; 6] = ["store", "builtin", "updates", "recipes", "maintenance", "conformance"];
 
+/// Only a package's tests may use a higher folder, as they do `tests/support`.
+#[test]
+fn no_top_level_folder_imports_one_above_it() {
+    let workspace = workspace();
+    let mut checked = 0;
+    for package in workspace["packages"].as_array().expect("packages") {
+        let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
+        let own = folder_rank(manifest.parent().expect("a folder"));
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            let Some(path) = dependency["path"].as_str() else { continue };
+            if dependency["kind"] == "dev" {
+                continue;
+            }
+            checked += 1;
+            let is_lower = folder_rank(Path::new(path)) <= own;
+            assert!(is_lower, "{} imports {path}, but {}", package["name"], FOLDERS.join(" < "));
+        }
+    }
+    assert!(checked > 10, "dependencies between packages: {checked}");
+}
+
 #[test]
 fn no_library_or_binary_of_the_workspace_has_an_import_cycle() {
-    let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
-    let output = Command::new(env!("CARGO")).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output();
-    let workspace: Value = serde_json::from_slice(&output.expect("cargo runs").stdout).expect("JSON");
+    let workspace = workspace();
     let mut found = Vec::new();
     for package in workspace["packages"].as_array().expect("packages") {
         let targets = package["targets"].as_array().expect("targets").iter();
@@ -138,6 +160,19 @@ fn a_cycle_or_an_upward_import_inside_a_folder_would_be_found() {
     }
     let of_the_parent = ["wire/link.rs imports mod.rs", "mod.rs -> nodes/node.rs -> wire/link.rs -> mod.rs"];
     assert_eq!(with("use super::super::Redlock;"), of_the_parent);
+}
+
+fn workspace() -> Value {
+    let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output();
+    serde_json::from_slice(&output.expect("cargo runs").stdout).expect("JSON")
+}
+
+/// The position in [`FOLDERS`] of the folder that contains this package.
+fn folder_rank(package: &Path) -> usize {
+    let relative = package.strip_prefix(env!("CARGO_MANIFEST_DIR")).expect("a package of the workspace");
+    let folder = relative.iter().next().unwrap_or("src".as_ref());
+    FOLDERS.iter().position(|known| folder == *known).expect("a known folder")
 }
 
 fn violations(graph: &Graph, is_wrong: fn(&str, &str) -> bool) -> Vec<String> {
