@@ -72,7 +72,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_purge_reclaims_every_expired_value() {
-        let store = InProcessStore::new();
+        let store = InProcessStore::default();
         let keys: Vec<_> = (0..BATCH_SIZE * 2 + 1).map(|number| number.to_string()).collect();
         let expiry = Expiry::After(Duration::from_millis(1));
         let puts: Vec<_> = keys.iter().map(|key| Put::set(key, b"receipt").expiry(expiry)).collect();

@@ -136,6 +136,7 @@ async fn a_reservation_waits_for_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+#[expect(clippy::disallowed_methods, reason = "virtual time")]
 async fn the_waiters_of_a_budget_share_one_poll() {
     let requests_per_waiter = async |waiters: usize| {
         let store = FaultyStore::new();
