@@ -9,24 +9,11 @@ use std::path::{Path, PathBuf};
 fn every_file_that_a_rule_points_at_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let safety = fs::read_to_string(root.join("proto/safety.md")).expect("proto/safety.md");
-    let folders = [
-        "src",
-        "src/backend/redlock",
-        "tests",
-        "tests/backends",
-        "tests/embedded",
-        "tests/redis",
-        "proto/src",
-        "proto/tests",
-    ];
     for line in safety.lines().filter(|line| rule(line).is_some()) {
         for path in
             line.split('`').skip(1).step_by(2).filter(|code| code.ends_with(".rs") || code.ends_with(".lua"))
         {
-            // The table abbreviates the protocol crate's source folder as `proto/`.
-            let path = path.replacen("proto/", "proto/src/", 1);
-            let exists = |folder: &&str| root.join(folder).join(&path).exists();
-            let found = path.contains('*') || folders.iter().chain(&[""]).any(exists);
+            let found = path.contains('*') || root.join(path).exists();
             assert!(found, "{path} does not exist: {line}");
         }
     }

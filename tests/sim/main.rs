@@ -5,7 +5,7 @@
 //! configuration and its faults from a seed, and runs it. `checker` then checks the log against the model's
 //! invariants and the executable specification. `sweep` runs many seeds and sums their results. `progress`
 //! derives a second run from each seed, in which no key expires, and `slow_nodes` a third. Most other modules are
-//! scripted tests, built on `harness`. `tests/testing.md` explains how to run and replay seeds.
+//! scripted tests, built on `harness`. `tests/README.md` explains how to run and replay seeds.
 
 mod amendments;
 mod by_owner;

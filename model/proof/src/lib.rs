@@ -2,7 +2,7 @@
 //!
 //! The files in `rules/` specify the protocol: its steps, an invariant, and wrong variants. This
 //! crate translates them to SMT-LIB 2 ([`obligation`]), and the tests run two solvers on the result.
-//! `model/proof/proofs.md` explains the invariants.
+//! `model/proof/README.md` explains the invariants.
 
 pub mod obligation;
 pub mod prover;

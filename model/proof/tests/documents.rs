@@ -1,4 +1,4 @@
-//! Checks the counts, names and conditions in `model/proof/README.md` and `model/proof/proofs.md` against the rules.
+//! Checks the counts, names and conditions in `model/proof/README.md` against the rules.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn the_wrong_variants_that_the_manual_names_exist() {
 
 #[test]
 fn the_manual_lists_every_limit_of_the_proofs() {
-    let document = read("model/proof/proofs.md");
+    let document = read("model/proof/README.md");
     let (exclusion, seats) = (Rules::exclusion().unwrap(), Rules::seats().unwrap());
     let examples = exclusion.examples.iter().map(|(name, _)| name.as_str());
     let limits = examples
@@ -54,7 +54,7 @@ fn the_manual_lists_every_limit_of_the_proofs() {
 
 #[test]
 fn every_assumption_and_limit_of_the_proofs_names_a_documented_condition() {
-    let document = read("model/proof/proofs.md");
+    let document = read("model/proof/README.md");
     let (_, section) = document.split_once("\n## What the proofs assume\n").unwrap();
     let table = section.lines().skip_while(|line| !line.starts_with("|---")).skip(1);
     let mut rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
@@ -87,7 +87,7 @@ fn every_assumption_and_limit_of_the_proofs_names_a_documented_condition() {
             let has_row = rows.iter().any(|row| row.contains(&format!("`{name}`")));
             assert!(
                 has_row,
-                "`{name}` of {file}.rules needs a row with its condition in model/proof/proofs.md"
+                "`{name}` of {file}.rules needs a row with its condition in model/proof/README.md"
             );
         }
     }

@@ -3,7 +3,7 @@
 //! Each admission of a host creates a new `Server` in the rules. The host represents that server until it
 //! loses data or is admitted again. A voter's epoch, seat, roster, counter and key must follow the rules, and
 //! every lease and token that a session reports must be a win. The replay ends at a bootstrap that violates
-//! the assumption in `model/proof/proofs.md`.
+//! the assumption in `model/proof/README.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
