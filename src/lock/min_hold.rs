@@ -1,4 +1,9 @@
 //! Stores a minimum hold in a lock's TTL, so that it does not depend on this process.
+//!
+//! On Redis, one extension before the work stores the hold. On PostgreSQL and etcd, and on Redis with
+//! `--outage-timeout`, the lock's own TTL is raised to the length of the hold, so the lock of a stopped
+//! process can last that long after its work. A stored hold is about 2% longer by the service's clocks, and
+//! the work can continue through an outage for that long, less the drift allowance.
 
 use std::time::Duration;
 

@@ -42,6 +42,11 @@ impl DistributedLock {
     /// Each reader has an ordinary lock of its own, named `NAME/reader-INDEX`. A plain
     /// [`lock`](Self::lock) of the same name does not wait for readers.
     ///
+    /// A reader admits up to 15 readers of its client that are directly behind it, if they have its TTL and
+    /// `max_hold`. It holds `NAME` while it enters. If it cannot extend that lock, it queues again at the
+    /// back. If it dies meanwhile, it delays all others: on Redis by at most 3 s by default, and in a
+    /// downgrade or on other back ends by its TTL. Metrics and logs count each of the underlying locks.
+    ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::RunError> {
     /// locks.read("index").run(|_| async { println!("searching") }).await?;
@@ -56,6 +61,14 @@ impl DistributedLock {
     /// [readers](Self::read). Its lease is that of the ordinary lock `name`, so writers' tokens increase.
     ///
     /// A read lock cannot be upgraded: release it first, or this waits for it.
+    ///
+    /// A writer holds back the later readers of its own process at once, but those of other processes only
+    /// when the waiters ahead of it in its process have left the queue. While it waits for readers on Redis,
+    /// it holds `name` with a short TTL: at most 3 s, or four node timeouts if that is longer. Other back
+    /// ends use its whole TTL. If it loses the lock during that wait, it queues again.
+    ///
+    /// After a break, the writer can be valid beside later readers and writers until it notices. A store
+    /// rejects it after a later writer's token or a reader's [barrier](ReadGuard::barrier).
     pub fn write(&self, name: &str) -> WriteRequest {
         Request::new(self, Write(name.to_owned()))
     }
@@ -75,6 +88,8 @@ impl Request<Read> {
 
     /// Fails if a writer holds or awaits the lock, or if it has [`MAX_READERS`] readers. It queues behind
     /// readers that are entering, and takes about half a second to report a writer.
+    ///
+    /// It also gives up if a check for a writer is inconclusive, or if the checks show no change for 4 s.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
@@ -185,6 +200,8 @@ impl ReadGuard {
     ///
     /// After a read with it, the store rejects a paused writer's late write to that key. Ignore the read's
     /// result: if it is fenced, a later reader has already had the same effect. `None` in classic mode.
+    ///
+    /// After a [downgrade](WriteGuard::downgrade), it has that writer's own token.
     pub fn barrier(&self) -> Option<&Fence> {
         self.barrier.as_ref()
     }

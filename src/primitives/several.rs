@@ -32,6 +32,10 @@ impl DistributedLock {
     /// in the order of their names, so callers that give the names in different orders do not deadlock. A
     /// repeated name counts once.
     ///
+    /// At most 256 locks are tried together, up to the first for which another task of the process waits.
+    /// After waiting more than 250 ms for a lock, the call extends all of them, which reveals a break. If a
+    /// lock is lost after the grant, the others stay held until the guard is dropped.
+    ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
     /// let guard = locks.lock_all(["accounts/7", "accounts/3"]).await?;

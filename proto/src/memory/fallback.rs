@@ -4,6 +4,14 @@
 //! wait for its [priorities](super::priority). It then queues for the locks of its keys, in order and for at most
 //! [`MAX_LOCK_WAIT`]. It holds all of them for one attempt and at most a priority's
 //! [limit](super::priority::limit), or else none.
+//!
+//! The queues are passed one after another. If their waits add up to more than the limit, the update misses
+//! the locks every time, and delays the locked updates of its first keys by up to that long. If it misses or
+//! loses a lock, or the store refuses its lease, it releases all, and goes on without them until it starves
+//! again.
+//!
+//! Its write counts as that of another lock's holder. A lease that has written one of the keys before must
+//! therefore read it again before its next write without a version.
 
 use std::time::Duration;
 

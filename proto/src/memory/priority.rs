@@ -3,6 +3,14 @@
 //! An update that has met a conflict takes the priorities of all its keys, or of none. They last for one
 //! [`period`] at a time, and its caller renews them until the call ends or their limit has passed. A lock holder's
 //! reservation follows the same rule, without a limit.
+//!
+//! The limit is 250 ms plus three times the median duration of the reads and the function, and counts from
+//! the latest read. It bounds the wait behind a function that hangs, or that waits for another update.
+//!
+//! A locked update waits for one update's priority before it asks for the lock, and that time does not count
+//! against its wait for the lock. It skips this within the function of another locked update. Python also
+//! skips it if the thread or task holds a lock of that client, or runs a function with priority; Rust does
+//! not know of a guard that its caller holds.
 
 use std::time::Duration;
 

@@ -6,6 +6,9 @@
 //!
 //! A client reads all of these locks in one round, and [`Survey`] says what to do. That is advice, since
 //! only acquiring a permit's lock admits a client.
+//!
+//! `cargo run --release --bin explore -- semaphore` shows why counting fails: three nodes that admit two
+//! holders each give three clients a majority.
 
 use crate::{Owner, Quorum};
 

@@ -35,6 +35,11 @@ impl DistributedLock {
     /// and reports its loss. Tokens are comparable only within one [permit](crate::Lease::permit). All
     /// clients must pass the same number, or they get [`AcquireError::PermitsMismatch`].
     ///
+    /// Waiting processes are admitted one at a time, at about three round trips each. Each also admits its
+    /// own next waiters, to up to three quarters of the free permits. If the first waiter dies or is paused,
+    /// the others wait until its lock `NAME/permit-queue` expires, and it loses its precedence. A call that
+    /// does not wait takes a free permit after about half a second even then.
+    ///
     /// ```no_run
     /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::lock::RunError> {
     /// locks.semaphore("models/large", 4).run(|lease| async move {

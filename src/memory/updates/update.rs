@@ -16,6 +16,16 @@ impl SharedMemory {
     /// Concurrent updates of a key through this memory and its clones take turns, and pass on the value and
     /// the lease. They stop waiting for a turn when none of them has written for a second.
     ///
+    /// An update also stops waiting for its turn after the [`lock_timeout`](Self::lock_timeout). One that
+    /// fails or is cancelled passes nothing on. After a conflict, the following updates read for themselves,
+    /// for one second or until the next lease. An update that inherits both the lease and the value reserves
+    /// the key once `work` has waited for 5 ms; an optimistic write before that makes `work` run again, which
+    /// uses up no attempt.
+    ///
+    /// An update that `work` calls does not wait for a turn, unless it runs in a task of its own. While the
+    /// outer update holds the lock of the same key, it fails with [`UpdateError::Reserved`] or
+    /// [`UpdateError::Acquire`] after the `lock_timeout`.
+    ///
     /// Each retry is a `tracing` event at level `debug`, and persistent retries are reported at `info`.
     /// An unresponsive store, rejected tokens and abandoned updates are warnings, at most one per
     /// second for each cause.

@@ -17,6 +17,14 @@ use crate::lock::{DistributedLock, LockRequest, Mode};
 /// The leader holds the ordinary lock of the same name, with the same guarantees. Candidates wait in that
 /// lock's queue. Each term has a larger fencing token than all earlier terms, and has no maximum length.
 ///
+/// The leader's value is the lock's label, and is fixed for a term. On Redis a leader adds its token to it,
+/// and observers ignore any other holder; on other back ends they take any holder with a label for the
+/// leader. The value is written after the term starts, so observers see no leader for about a round trip, or
+/// until a later extension if that write is lost.
+///
+/// On etcd and ZooKeeper, a waiting candidate that has crashed can delay a handover until its queue entry
+/// expires.
+///
 /// ```no_run
 /// # async fn schedule(token: redfence::FencingToken) {}
 /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
@@ -97,6 +105,10 @@ impl Election {
     /// Returns the request for a single term, for services that hold a
     /// [`PortableLease`](crate::lock::PortableLease) on behalf of a candidate. Its holder is the leader.
     /// A late extension can revive a portable term that has expired, with its old token.
+    ///
+    /// On PostgreSQL and etcd, a portable term is granted only after its value is stored. A process that
+    /// resumes a term does not know the value; on Redis, its extensions and each rejoin copy it from any node
+    /// that has it.
     ///
     /// # Errors
     /// [`ConfigError::LeaderValue`] unless `value` is one line of at most 200 bytes without surrounding

@@ -4,6 +4,32 @@
 //! server looks it up by `lock_id`, and sends it to the store. `locks`, `memory`, `edit`, `files`, `queues`, `tasks` and
 //! `budget` implement the tools, and `result` builds their results. `http` offers them to many clients at
 //! once, under `/mcp` of `redfence serve`.
+//!
+//! # Details of the tools
+//!
+//! The manual shows the normal use, and each tool describes its arguments. These rules cover the rarer cases.
+//!
+//! - **Edits.** `memory_edit` needs the rights `read` and `write`, and repeats its update for up to 30 s.
+//!   `append` is rejected for JSON other than a string or a list. In a file, it adds an item to the list of a
+//!   `*.json`, and otherwise a line; in `*.jsonl` and `*.ndjson`, `"json": true` requires one JSON value and
+//!   puts it on one line. An edit of an unread value counts as reading a part.
+//! - **Values.** Over a JSON value other than a list or an object, text that is not JSON is stored as a JSON
+//!   string. A value that is not UTF-8 is reported as `"binary": true`, with its size in `bytes`. A listing
+//!   cuts only an item that exceeds the limit alone, and gives it `"truncated": true`, `bytes` and a
+//!   `next_offset` of its own. A conflict cuts the current value likewise.
+//! - **Locks.** `lock_status`, `lock_extend` and memory calls with a `lock_id` first ask the nodes, and so
+//!   notice a break at once, except on ZooKeeper. A lock beyond a session's limit gets `busy`. A cancellation
+//!   ends a wait, but does not undo a call that has been answered.
+//! - **Files.** The tools use the caller's locks, and wait up to 20 s for each lock of another. They reject a
+//!   file with hard links, and create no directories. A `.git` can be allowed by its own path.
+//! - **Claims.** A renewed claim outlives a killed server by at most its `claim_s`, or else the TTL. One with
+//!   `claim_s` alone expires then, whatever happens to the session. Only the session that last resumed a
+//!   claim gives it back by ending; after Ctrl-C or SIGTERM, that uses no attempt.
+//! - **Agents.** Those without a name, or with the same one, see each other's locks in `locks_held` and as
+//!   `yours`, and a loss is reported to whichever calls next. If two make the same call with the same short
+//!   idempotency key, both get the first result, and the second also a warning.
+//! - **HTTP.** The server's `--max-hold` limits the total time of a lock, and `--max-body` the size of a
+//!   call. Without a session, any call but `initialize` gets status 400.
 
 mod arguments;
 mod budget;

@@ -13,6 +13,34 @@
 //! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
 //! | Transport | `listen`, `observe`, `capacity`, `buffers`, `connections` | Sockets, telemetry, limits |
 //! | Formats | `problem`, `blob`, `lease_id`, `claim`, `error`, `address` | Errors, IDs and encodings |
+//!
+//! # Details of the HTTP interface
+//!
+//! The manual shows the normal use, and the OpenAPI document describes each field. These rules cover the
+//! rarer cases.
+//!
+//! - **Waits.** A lock that a waiting batch, reader or writer already holds is not extended between its
+//!   requests. If the server crashes, such a lock expires after its TTL.
+//! - **Maximum hold.** A lock expires within about 250 ms plus 2% of its TTL after that hold ends. On etcd
+//!   and PostgreSQL, and after a wait for further locks, it can take one TTL.
+//! - **Releases.** A lease that is released on another server stays in the granting server's metrics for up
+//!   to a minute. At `--max-leases`, acquisitions look for such leases, and a release that awaits the nodes
+//!   is not repeated.
+//! - **Reads.** `HEAD` counts as a read. A page of a listing or a search ends at 4 MiB of values.
+//! - **`Redfence-Read-Version`** clears embeddings and expiry, waits for no other writer, and cannot be
+//!   combined with `If-Match` or `If-None-Match`. For an idempotency key, another version is a new attempt.
+//!   `/results` refuses the header, and takes a `read_version` for each result.
+//! - **Reservations.** A conditional write without a lease waits up to 5 s for one, and then gets `conflict`.
+//!   A reservation ends when its holder writes or releases the lock, or when its server shuts down. An
+//!   expiry, or a release through another server, ends it about 1 s later.
+//! - **Priorities** last at most `--max-hold`. A write with `Redfence-Turn` that has waited 5 s for another
+//!   update's priority gets `contended`. That is no refusal: resend it to go on waiting. A task's results
+//!   wait for a priority only if they have an idempotency key.
+//! - **Claims** have no event stream and no maximum hold. Their IDs work on every server of the store, for
+//!   every client that may write the queue. Each read under a claim costs a write in the store, whose record
+//!   is deleted with the claim, or within 10 minutes if it is taken over or cancelled.
+//! - **The idempotency key of a write** is scoped to its memory key, or to a transaction's set of keys.
+//! - **Transactions** need the right `write` for every key in `expected`.
 
 mod access;
 mod address;

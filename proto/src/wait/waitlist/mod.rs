@@ -16,6 +16,23 @@
 //! [`node`] is one node's side, and [`scripts`] the same in Lua. [`Waiter`] is the client's side, and the
 //! state of an [`Acquisition`](crate::wait::acquisition::Acquisition) while it is listed. [`EntryRequests`] orders
 //! its requests to one node.
+//!
+//! # Faults and limits
+//!
+//! - A turn lasts for the waiter's node timeout, limited to between 50 ms and 2 s. Several silent waiters in
+//!   a row add one polling interval of the next running waiter.
+//! - Polls make up for a lost notice: by default every 250 ms for the first waiter, and a quarter of a turn
+//!   later for each further position, up to 5 s.
+//! - After a node has restarted, waiters enter again with their tickets. Those that have left remove their
+//!   entries, if the node returns before the list expires, by default after 15 s.
+//! - An entry that an old dump brings back, or that arrives after its waiter has stopped repeating the
+//!   removal, costs one turn on that node.
+//! - In classic mode, a client's first attempt on a lock ignores the order.
+//!
+//! A release calls the next waiter, but does not grant it the lock. That would save a round trip, but a
+//! notice would become a vote, and a paused waiter could block the lock for a TTL instead of a turn. The
+//! native compare-and-delete commands `DELEX` and `DELIFEQ` cannot call a waiter, so a release is always a
+//! script.
 
 mod entry;
 pub mod node;
