@@ -55,7 +55,7 @@ impl Durability {
             is_problem: false,
             what: "fsync is off".to_owned(),
             why: "a power failure can lose locks that are still held, and can corrupt the database",
-            next: "set fsync = on, unless the provider's storage replaces it; see docs/managed-services.md",
+            next: "set fsync = on, unless the provider's storage replaces it; see docs/backends.md",
         });
         let replication = (self.replication == PostgresReplication::Asynchronous).then(|| Risk {
             check: "replication",

@@ -14,8 +14,7 @@ fn row(metric: &Metric) -> String {
     if metric.has_class {
         labels.push("(`class`)".to_owned());
     }
-    let (name, kind, unit, labels) = (metric.name, metric.kind.name(), metric.unit(), labels.join(", "));
-    format!("| `{name}` | {kind} | {unit} | {labels} | {} |", metric.help)
+    format!("| `{}` | {} | {} | {} |", metric.name, metric.kind.name(), labels.join(", "), metric.help)
 }
 
 #[test]
