@@ -1,8 +1,10 @@
-"""The guide's compaction of a value and of a file, run from its own text."""
+"""The example that compacts a value and a file."""
 
 import os
+import runpy
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -11,10 +13,14 @@ from support import LIMIT
 
 import redfence
 
+EXAMPLE = Path(__file__).parents[1] / "examples/compaction.py"
 FILES = {"file": b"one\ntwo\n", "windows-file": "one\r\ntwo\r\n".encode("utf-16")}
 
 
 def recipe(rf, name):
+    if EXAMPLE.exists():
+        return partial(runpy.run_path(str(EXAMPLE))[name], rf)
+    # tests/upgrade runs these tests on the manual of 0.8.0, which has the functions in its guide.
     return guides.function("docs/guides/memory.md", name, rf=rf, os=os)
 
 
@@ -96,6 +102,16 @@ def test_a_dropped_fact_can_be_restored(memory):
     memory.change(lambda text: text + "three\n")
     memory.restore()
     assert memory.change(str) == "one\ntwo\nonly one\nthree\n"
+
+
+def test_a_list_keeps_what_was_appended_during_the_run_of_the_model(rf, key):
+    def summarize(_):
+        rf.memory.update(key, lambda notes: [*notes, "Call on Friday."])
+        return ["Likes hot drinks."]
+
+    rf.memory.write(key, ["Likes tea.", "Likes coffee."])
+    assert recipe(rf, "compact")(key, summarize) == ["Likes hot drinks.", "Call on Friday."]
+    assert recipe(rf, "restore")(key) == ["Likes tea.", "Likes coffee.", "Likes hot drinks.", "Call on Friday."]
 
 
 def test_a_model_may_change_the_list_that_it_is_given(rf, key):

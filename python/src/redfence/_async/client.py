@@ -172,6 +172,9 @@ class AsyncBaseClient:
         another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
         of one counts for all. `max_hold` counts from each lock's own grant. A single string counts as its characters,
         and causes a warning.
+
+        More than 100 names are acquired one request at a time. On Redis, a break during that wait, or during a very
+        short one, is noticed only at the next heartbeat.
         """
         return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold)
 
@@ -240,10 +243,13 @@ class AsyncBaseClient:
         """Passes a file's content to `change`, replaces the file with the result, and returns that.
 
         The content is a `str`, the value of its JSON, or `bytes`, according to `format`. A missing file is `None`.
-        `change` is called again if another writer came first, so it must have no other effect.
+        `change` is called again if another writer came first, so it must have no other effect. With an asynchronous
+        client it may be a coroutine function. A text is UTF-8, or UTF-16 with a byte order mark. It may lack a final
+        line end, and mixed line ends are passed as they are. JSON with a repeated key is refused.
 
         `wait` and `ttl` are as in `lock`, whose name is `os.path.realpath(path)`. A thread or task that holds that lock
         does not wait for it, nor does one that passes its `lease`. Once `lease` has ended, `LeaseLost` is raised.
+        Any other task waits, such as that of `asyncio.wait_for` before Python 3.12.
 
         Raises `Rejected` if the file is not in that format, `OSError` if it cannot be updated, and `Conflict` after ten
         attempts. The file is then unchanged. After `Unknown` it has the new content, which a power cut may undo.

@@ -169,6 +169,8 @@ class AsyncMemory(AsyncValues[T]):
         other effect. The values keep their embeddings and expiry. If the update starves, it queues for the locks of its
         keys, for at most 30 s and within `wait`. It goes on without them if it cannot get them.
 
+        A missing key is passed as `None`, and stays missing if it is returned as `None`. No key is removed.
+
         `lease` fences every key. `idempotency_key` applies to this set of keys, and a repetition returns their current
         values, read one by one. See `update` for these options, `wait` and the errors. Raises `Unsupported` if the
         store cannot write several keys.

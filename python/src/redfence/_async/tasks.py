@@ -124,6 +124,46 @@ class AsyncTasks:
         With `forever`, it waits for new tasks. Once the event `stop` is set, it returns after the current task. Ctrl-C,
         SIGTERM and a cancellation interrupt the function, and give its task back without using an attempt. After
         SIGTERM, the function first has `grace` seconds to finish. If it fails after a signal, that uses no attempt.
+
+        **Failures.** A task is dead at once if the function returns a budget's key, or anything but `None` or a dict
+        of JSON values or bytes. A function that kills its process, as by running out of memory, uses an attempt of
+        every running task, so run such work in child processes. If a coroutine awaits something that was cancelled,
+        only its task fails; on Python 3.10, that needs `concurrency`. Any other exception that does not derive from
+        `Exception` fails the task, and ends this call.
+
+        **Costs.** The wait for a budget does not count toward `max_hold`. A run that exceeds `max_hold` is charged its
+        reservation, or its stated cost if that is higher. A killed worker's reservation is charged once its task is
+        claimed again, cancelled or dead. The reservation is also charged if an outage keeps the cost from being
+        recorded, or if the task is cancelled and that charge comes first.
+
+        **Pauses.** Under `concurrency`, each worker counts failures and pauses for itself. A task that is given back
+        without using an attempt counts as failed. A failure does not count if it is permanent, or if that task also
+        failed before this call last completed one. Only backoff, `max_attempts` and the budget then bound its retries.
+        A call remembers the last 10,000 failed tasks that it has seen.
+
+        **Hung functions.** `max_hold` also limits an update among the results. At `max_hold`, a coroutine is cancelled.
+        Under `concurrency` it is abandoned 5 s later, although `asyncio.run` waits for it, and a blocking function's
+        thread is abandoned at once. That thread does not delay the program's exit. The threads of an executor do, such
+        as those of `asyncio.to_thread` or of LangGraph's parallel branches, so give such calls their own timeout.
+
+        After `max_hold`, or once its function is abandoned at a shutdown, a call of `update(lock=True)`, `get_or_fill`
+        or `update_file` that holds or awaits its lock raises `LeaseLost`. The lock of a later call lasts one TTL, and
+        no reservation of a key is renewed. This covers a thread that has the function's context variables, or that
+        passes `lease=claim`. Until then, a hung update holds its lock, and the tasks that wait for it can fail with it.
+        So if many tasks update one key, call the model first, and return the update as a result.
+
+        **Signals.** A blocking worker first writes a result that its function has returned. A second SIGTERM ends the
+        grace period, and a further signal while tasks are being given back ends the program as a kill does. Calls on
+        one event loop share the longest `grace`. A forked child has the handlers that the program had before this call.
+
+        If the program has its own handler for a signal, that handler decides. One that returns interrupts nothing and
+        excuses no failure, nor does `stop`; so start commands with `start_new_session=True`, out of the reach of
+        Ctrl-C. A signal reaches only the main thread, so give `stop` to a call in another. After `cancel()` of a
+        worker's asyncio task, wait for that task, or its claims can stay held until they expire.
+
+        **Exits.** `sys.exit` with `None`, 0, 130 or 143 uses no attempt, and ends all workers of this call. Another
+        code fails the task, except after a signal. An exit in another asyncio task, such as one of `gather`, ends the
+        whole event loop, and with an error code fails every running task.
         """
         if not callable(function):
             raise TypeError(f"function must be callable, not {type(function).__name__}")
@@ -267,7 +307,11 @@ class AsyncTasks:
             params["after"] = page["next"]
 
     async def retry(self, task: str, *, idempotency_key: str | None = None) -> bool:
-        """Gives a dead task its attempts again. False if it is not dead."""
+        """Gives a dead task its attempts again. False if it is not dead.
+
+        The count of attempts is rounded down to a multiple of `max_attempts`, so a task that has used all of its three
+        attempts continues with attempt 4.
+        """
         answer = await mutate(self.transport, path("tasks", self.name, "retry"), {"task": task}, idempotency_key)
         return bool(answer.json()["retried"])
 
@@ -291,7 +335,8 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
     An `async with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
     the block has done either itself. `KeyboardInterrupt` uses no attempt, nor does an exit with the code `None`, 0, 130
     or 143. The end raises `ClaimLost` instead if another worker has claimed the task, or if the work has been told of a
-    loss and so may have stopped early.
+    loss and so may have stopped early. In the second case, call `complete` in the block if the work is finished anyway.
+    A lost claim is left to expire.
     """
 
     def __init__(self, tasks: AsyncTasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float) -> None:
@@ -390,7 +435,11 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         note_results(results, coverage)
 
     def spend(self, amount: int) -> None:
-        """States a cost, in the function of `work`. Its budget is charged their sum, even beyond the reservation."""
+        """States a cost, in the function of `work`. Its budget is charged their sum, even beyond the reservation.
+
+        A function that ends its claim itself must state the cost first. Anything but a whole number raises `Rejected`,
+        and the run is then charged at least its reservation.
+        """
         if self._spending is None:
             raise Rejected("spend needs a worker with a budget: pass budget and reserve to work")
         self._spending.add(amount)

@@ -32,7 +32,13 @@ class Twins:
 
 
 class Client(Twins, BaseClient):
-    """Locks and shared memory of one `redfence serve`."""
+    """Locks and shared memory of one `redfence serve`.
+
+    Before its first call, a client asks for the server's release with `GET /healthz`. Status 200 without the header
+    `Redfence-Version` raises `Unsupported`, and no response counts as an outage. The call is then not sent. After any
+    other response, such as a proxy's 401 or 404, it proceeds. The next call asks again if this one was not sent, or if
+    the status was 408, 421, 425, 429 or 5xx.
+    """
 
     def __enter__(self) -> Client:
         return self

@@ -63,7 +63,8 @@ def local(
     `use_environment=False` only the arguments count: the server reads no `REDFENCE_` variable and no configuration
     file. `restart_after_total_loss` passes `--restart-after-total-loss` to the server; see `redfence --help`.
 
-    Forked children can use the client for as long as the process that created it keeps it open.
+    Forked children can use the client for as long as the process that created it keeps it open. The server listens on
+    a Unix socket of this user, or on Windows on a loopback port with a random token.
     """
     return Client(server=_private(nodes, store, restart_after_total_loss, use_environment))
 

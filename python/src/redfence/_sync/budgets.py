@@ -55,7 +55,9 @@ class Budget:
     ) -> Reservation:
         """Takes the most that something can cost, before it is spent.
 
-        Raises `Exceeded` if that does not become available in `wait` seconds; `None` has no limit.
+        Raises `Exceeded` if that does not become available in `wait` seconds; `None` has no limit. Waiters have no
+        order. If the call is cancelled, a reservation that it has made is refunded in the background, unless it has
+        your `idempotency_key`.
         """
         return self._reserve(amount, wait, idempotency_key, None)
 
@@ -102,7 +104,10 @@ class Reservation:
         """Says what it did cost. The rest is available again.
 
         If `spent` exceeds the reservation, only that is counted and `AboveReservation` is raised. With `in_full`, all
-        of it is counted, even beyond the limit.
+        of it is counted, even beyond the limit. To record a cost whose reservation is already settled, reserve 0 and
+        settle the difference in full.
+
+        A cancelled settlement is finished in the background. Closing the client, or exiting, waits for that.
         """
         body = {"reservation": self._reserved, "spent": _whole(spent), "in_full": in_full}
         transport = self._budget.transport

@@ -37,10 +37,23 @@ def exclusive(
     after waiting `wait` seconds for it. A run whose lock is lost raises `LeaseLost`; an async one is cancelled at once.
     A stream that is not read for `idle` seconds is closed, and raises `LeaseLost` if read again; `None` sets no limit.
     A run loses its lock after `max_hold` seconds, so that one that hangs frees its thread. Default: the server's limit.
+    A stream that is closed or dropped, or a task that is cancelled, stops its run and releases the lock.
 
-    A `Command` or `None` refers to the thread's state, so it raises `CheckpointConflict` if the thread moved on while it
-    waited. An answer by interrupt ID is accepted while that interrupt is open, and refused later if it could answer
-    another question. A state update is refused only if a run has paused the thread meanwhile.
+    The thread's state is read when an input arrives, and again under the lock. If it has moved on in between:
+
+    - An answer by interrupt ID runs if every interrupt that it names is still open.
+    - Any other `Command`, or `None`, raises `CheckpointConflict`. So does an answer without an ID that arrives before
+      its question is saved.
+    - `update_state` and `bulk_update_state` raise it only if a run has left the thread unfinished, as at an interrupt.
+    - A new input runs without a check. So does `None` or an update with a `checkpoint_id`, which branches from there.
+
+    An answer by ID that arrives after its interrupt has closed is ignored, unless LangGraph would apply it to another
+    question: a later one of the same node or its subgraph, or one of a task that the state does not show, as in a graph
+    that a tool calls. It then raises `CheckpointConflict`, unless the input answers that question too.
+
+    Two cases cannot be detected, because the ID still counts as open: older versions of LangGraph give all questions of
+    a node one ID, and a node that fails after an answer keeps that interrupt. Continue a failed run with `None`. With
+    one question per node, neither case can misdirect an answer.
 
     An exclusive subgraph shares the lock of its parent. Otherwise the lock is not reentrant.
     """

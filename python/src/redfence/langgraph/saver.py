@@ -40,6 +40,10 @@ class FencedSaver(BaseCheckpointSaver[Any]):
 
     The check is not atomic with the inner saver's write, so a write that has passed it can still arrive late.
     Only writers that use `FencedSaver` with the same shared memory and `prefix` are detected.
+
+    A checkpoint costs two requests, and a task's result one. A read waits up to 5 s for the background writes of a run
+    in the same process, so an interrupt can be resumed inside its stream. If that stream writes again, the two runs
+    conflict.
     """
 
     def __init__(self, inner: BaseCheckpointSaver[Any], client: Client, *, prefix: str = "checkpoints/") -> None:

@@ -36,10 +36,23 @@ class RedfenceStore(BaseStore):
     `index` enables semantic search by cosine similarity, and `ttl` sets the default expiry in minutes. Both take
     LangGraph's usual options. Expired items disappear without a sweeper.
 
-    A search without a query returns the newest items first, or with `order="key"` orders them by namespace and key.
+    A search without a query returns the newest items first, or with `order="key"` orders them by the bytes of the
+    percent-encoded `NAMESPACE/KEY`.
 
     `put` is last-write-wins, as in every store of LangGraph: what another has written since you read is lost. Use
-    `update` where several agents change one item. A batch runs in order, and is not atomic.
+    `update` where several agents change one item. A batch runs in order, and is not atomic. A put takes two requests.
+
+    Filters support `$eq`, `$ne`, `$gt`, `$gte`, `$lt`, `$lte`, `$in` and `$nin`, and miss a value that contains NaN or
+    infinity. The name `a.b` is a path, unless an item in the searched namespaces has a field of that name. `offset` and
+    `limit` apply after the filter and the ordering.
+
+    A store has one dimension of embeddings. Namespace and key together are limited to about 500 bytes after
+    percent-encoding, or 55 CJK characters. `list_namespaces` reads every key under its prefix, so it is much slower
+    than `PostgresStore`'s.
+
+    The async methods make their requests on the event loop, and concurrent calls of `aput` share a call to the model.
+    LangChain runs an embedding function that is not `async` in the loop's thread pool. Use an async model if blocking
+    tools can fill that pool while they wait for a lock whose holder writes to this store.
     """
 
     __slots__ = ("_async_items", "_client", "_index", "_items", "_keys", "embeddings", "index_config", "ttl_config")
