@@ -60,5 +60,5 @@ def _converted(client: Any, kind: type[C], transport_kind: type[object]) -> C:
         return client
     twin, transport = object.__new__(kind), object.__new__(transport_kind)
     vars(transport).update(vars(client.transport))
-    vars(twin).update(transport=transport, _server=client._server, _name=client._name)
+    vars(twin).update(transport=transport, _server=client._server)
     return twin
