@@ -15,9 +15,11 @@ from pathlib import Path
 
 Process = subprocess.Popen[bytes]
 
+DEFAULT_STORE = "sqlite:memory"
+
 
 class Rig:
-    def __init__(self, binary: Path, small: bool, store: str, stack: contextlib.ExitStack) -> None:
+    def __init__(self, binary: Path, small: bool, stack: contextlib.ExitStack, store: str = DEFAULT_STORE) -> None:
         self.store = store
         self.binary, self.small, self.stack = binary.resolve(), small, stack
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -98,12 +100,12 @@ def main(drill: Callable[[Rig], Awaitable[None]], description: str | None) -> No
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("binary", type=Path, help="the redfence program")
     parser.add_argument("--small", action="store_true", help="a short run with generous deadlines")
-    parser.add_argument("--store", default="sqlite:memory", help="for the overload drill: an empty store that it fills")
+    parser.add_argument("--store", default=DEFAULT_STORE, help="for the overload drill: an empty store that it fills")
     arguments = parser.parse_args()
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(files, 20_000), files))
     with contextlib.ExitStack() as stack:
-        rig = Rig(arguments.binary, arguments.small, arguments.store, stack)
+        rig = Rig(arguments.binary, arguments.small, stack, arguments.store)
         try:
             asyncio.run(asyncio.wait_for(drill(rig), 240 if rig.small else 1800))
         except Exception:
