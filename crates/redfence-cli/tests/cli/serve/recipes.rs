@@ -49,11 +49,16 @@ fn every_call_returns_its_first_result_on_another_server() {
 
     for (route, key, body, response) in calls {
         let key = [("idempotency-key", &*key)];
-        assert_eq!(
-            send(&second, route, &key, &body).expect(response.status).bytes,
-            response.bytes,
-            "{route}"
-        );
+        let repeated = send(&second, route, &key, &body).expect(response.status);
+        if route.ends_with("/claim") && response.status == 200 {
+            // The task is purged, and a receipt holds no payload.
+            let mut ended = response.json();
+            ended["payload"] = json!("");
+            ended["ended"] = json!(true);
+            assert_eq!(repeated.json(), ended);
+        } else {
+            assert_eq!(repeated.bytes, response.bytes, "{route}");
+        }
         let other = if route.contains("budgets") { "POST budgets/b/reserve" } else { "POST tasks/q" };
         let body = json!({ "amount": 1, "task": "u", "payload": "other" });
         send(&second, other, &key, &body).expect_problem(422, "idempotency_key_reused");

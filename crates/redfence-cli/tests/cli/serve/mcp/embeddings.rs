@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use super::{Daemon, PLANNER, Session};
 
-const MAX_INPUT_BYTES: usize = 1_000;
+/// A little less than a piece has by default.
+const MAX_INPUT_BYTES: usize = 500;
 
 /// Starts a server whose service rejects more than [`MAX_INPUT_BYTES`] bytes. The input `wait X` is answered
 /// with 429 and `Retry-After: X` for a second. Also returns the inputs that were accepted.
@@ -65,7 +66,7 @@ fn a_long_value_is_embedded_in_pieces_and_found_by_its_end() {
         assert_eq!(write(&session, key, &value), json!({ "version": 1, "locks_held": [] }));
         assert_eq!(embedded(), value.trim());
     }
-    let huge = "word ".repeat(10 * MAX_INPUT_BYTES);
+    let huge = "word ".repeat(20 * MAX_INPUT_BYTES);
     assert_eq!(write(&session, "d", &huge)["embedded_bytes"], embedded().len());
     assert_eq!(session.tool("memory_read", &json!({ "key": "d" }))["value"], huge);
     let found = session.tool("memory_search", &json!({ "query": "coffee ".repeat(MAX_INPUT_BYTES) }));
