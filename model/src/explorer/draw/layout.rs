@@ -98,7 +98,7 @@ impl Layout {
             .collect();
         let width = if bare { x + 56 } else { LEGEND_WIDTH.max(x + 56) };
         let max_chars = usize::try_from((width - 24) * 10 / TITLE_TEN_CHARS_WIDTH).unwrap_or(0);
-        let title = wrap(title.unwrap_or(&super::default_title(trace)), max_chars);
+        let title = wrap(title.unwrap_or(&default_title(trace)), max_chars);
         let more_lines = i32::try_from(title.len() - 1).unwrap_or(0);
         let head = if bare { LANE_HEADING_HEIGHT } else { HEADER_HEIGHT + more_lines * TITLE_LINE_HEIGHT };
         let mut y = head + 28;
@@ -297,6 +297,14 @@ fn wrap(sentence: &str, max_chars: usize) -> Vec<String> {
 /// Converts microseconds to milliseconds for display. Ticks are unchanged.
 pub(super) fn display_time(trace: &Trace, span: u64) -> u64 {
     if trace.clock.unit == Unit::Microsecond { span / 1_000 } else { span }
+}
+
+/// The scenario's name and description. A question has only the latter, which says the same in words.
+pub fn default_title(trace: &Trace) -> String {
+    if crate::world::question::is_question(&trace.scenario) {
+        return trace.shows.clone();
+    }
+    format!("{}: {}", trace.scenario, trace.shows)
 }
 
 #[cfg(test)]

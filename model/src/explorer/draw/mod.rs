@@ -13,16 +13,9 @@ use std::ops::Range;
 use maud::{Markup, PreEscaped, html};
 
 use crate::explorer::trace::Trace;
+pub use layout::default_title;
 use layout::{LANE_HEADING_HEIGHT, Layout};
 pub use options::Options;
-
-/// The scenario's name and description. A question has only the latter, which says the same in words.
-pub fn default_title(trace: &Trace) -> String {
-    if crate::world::question::is_question(&trace.scenario) {
-        return trace.shows.clone();
-    }
-    format!("{}: {}", trace.scenario, trace.shows)
-}
 
 /// Renders the diagram as a standalone SVG document.
 pub fn svg(trace: &Trace, options: Options<'_>) -> String {

@@ -5,7 +5,7 @@ use redfence_proto::memory::fencing::{LockToken, Refusal};
 use redfence_proto::memory::update::{Event, Retry, Step, joint_version};
 use redfence_proto::memory::{Edit, Operation, Put, Read, commit, fallback};
 
-use super::{Application, Mutant, NEITHER, State, UpdateModel, Write};
+use super::state::{Application, Mutant, NEITHER, State, UpdateModel, Write};
 
 pub(super) const CALLERS_TOKEN: u64 = 1;
 /// Stands for the token of another lock than the caller's, which the caller's successor does not fence.

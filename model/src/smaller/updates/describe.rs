@@ -2,7 +2,7 @@
 
 use redfence_proto::memory::update::{Event, Outcome, Step};
 
-use super::{Action, BOTH, FIRST, Keys, NEITHER, SECOND, State, Write};
+use super::state::{Action, BOTH, FIRST, Keys, NEITHER, SECOND, State, Write};
 
 pub(super) fn step<const KEYS: usize>(before: &State, &action: &Action, after: &State) -> String {
     let names = |keys| key_names(KEYS, keys);

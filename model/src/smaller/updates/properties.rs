@@ -3,7 +3,7 @@
 use redfence_proto::memory::update::{Outcome, Retry, Step};
 use stateright::Property;
 
-use super::{NEITHER, State, UpdateModel};
+use super::state::{NEITHER, State, UpdateModel};
 
 pub(super) fn of(model: UpdateModel) -> Vec<Property<UpdateModel>> {
     let mut properties = vec![

@@ -1,6 +1,7 @@
 //! Scenarios of an update under lost replies.
 
-use super::{Mutant, UpdateModel, describe};
+use super::describe;
+use super::state::{Mutant, UpdateModel};
 use crate::checker::described::adapt;
 use crate::checker::entry::{Entry, Model, mutant_assumption};
 use crate::checker::finding::expect_violations;

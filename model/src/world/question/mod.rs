@@ -4,6 +4,7 @@
 //! wherever a scenario's name does. [`find`] builds the scenario, and [`answer`] searches it.
 
 mod answer;
+mod base;
 mod name;
 mod setting;
 mod validation;
@@ -11,6 +12,7 @@ mod warnings;
 mod wording;
 
 pub use answer::{Answer, DEFAULT_TIME, answer, holding_invariants};
-pub use name::{CUSTOM, Error, base_name, command, find, is_question, with_changes};
+pub use base::{CUSTOM, base_name, is_question};
+pub use name::{Error, command, find, with_changes};
 pub use setting::{Setting, Values};
 pub use wording::{bounds_in_words, in_words};

@@ -5,20 +5,12 @@ use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 
 use super::answer::properties;
+use super::base::{CUSTOM, CUSTOM_SETTINGS, SEPARATOR, base_name, is_question};
 use super::setting::Setting;
 use super::validation::{add_joiners, validate};
 use super::wording::in_words;
+use crate::world::Settings;
 use crate::world::scenario::{self, Expect, Scenario, Size, Verdict};
-use crate::world::{Settings, Time};
-
-/// The name of the settings from which a question starts by default: redfence as it ships, without a fault.
-pub const CUSTOM: &str = "custom";
-
-pub(super) const CUSTOM_SETTINGS: Settings =
-    Settings { time: Time::Timed { ttl: 3, margin: 1, fast: 0, slow: 0 }, abandon: false, ..Settings::BASIC };
-
-/// Precedes each change in a name.
-const SEPARATOR: char = '~';
 
 /// The limit on distinct questions. Each leaks its name, its sentence and its joiners, which a scenario borrows for `'static`.
 const MAX_QUESTIONS: usize = 1_000;
@@ -31,16 +23,6 @@ pub enum Error {
     Unknown(Vec<&'static str>),
     /// The model cannot answer this question, for this reason.
     Refused(String),
-}
-
-/// Whether this is the name of a question, and not that of a recorded scenario.
-pub fn is_question(name: &str) -> bool {
-    name == CUSTOM || name.contains(SEPARATOR)
-}
-
-/// The name of the scenario that a question changes.
-pub fn base_name(name: &str) -> &str {
-    name.split_once(SEPARATOR).map_or(name, |(base, _)| base)
 }
 
 /// Appends changes to a name.

@@ -2,7 +2,7 @@
 
 use redfence_proto::redlock::Mode;
 
-use super::name::{CUSTOM, CUSTOM_SETTINGS, base_name};
+use super::base::{CUSTOM, CUSTOM_SETTINGS, base_name};
 use super::setting::Setting;
 use crate::world::scenario::Scenario;
 use crate::world::{Fault, Guard, Settings, Time, UNLIMITED, Workload};
