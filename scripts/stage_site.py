@@ -10,6 +10,9 @@ its source folder, so each linked file gets a place there, and each link is rewr
     any other file, or a folder   source/PATH.md, a page that shows its text or lists its files
 
 Pages that docs/SUMMARY.md does not list go under a last chapter, "Linked files".
+
+The page of scenarios and the explorer's lessons are not in the repository: scripts/site generates them afterwards.
+Citations of scenarios, and links to the lessons of a running explorer, are rewritten to lead there.
 """
 
 import os
@@ -31,11 +34,17 @@ API_REFERENCES = {
     DOCS / "reference/rust.md": "api/rust/redfence/index.html",
     ROOT / "python/README.md": "api/python/redfence.html",
 }
+# The page of scenarios, which scripts/site also generates, and the entry of the contents that it follows.
+SCENARIOS = Path("reference/scenarios.md")
+BEFORE_SCENARIOS = "(reference/redlock-failures.md)\n"
 IMAGES = {".png", ".svg"}
 LANGUAGES = {".py": "python", ".rs": "rust", ".yml": "yaml", ".toml": "toml", ".lua": "lua", ".conf": "nginx"}
 
 # Code is matched first, so that text in it which looks like a link stays as it is.
 CODE_OR_LINK = re.compile(r'(?ms:^ *```.*?^ *```)|`[^`\n]*`|(?P<opening>\]\(| src=")(?P<path>[^)"#:\s]+)(?=[)"#])')
+# If the link's text ends with a code span, that is the name of a scenario.
+CITATION = re.compile(r"(?P<text>`(?P<name>[^`\s]+)`)?\]\([^)\s]*model\.md#scenarios\)")
+SERVED_LESSON = re.compile(r"\]\(http://127\.0\.0\.1:3000/tour/(?P<name>[a-z-]+)\)")
 
 
 def place(file: Path) -> Path:
@@ -60,6 +69,20 @@ def relink(text: str, file: Path) -> tuple[str, list[Path]]:
         return found["opening"] + os.path.relpath(place(target), place(file).parent)
 
     return CODE_OR_LINK.sub(rewrite, text), targets
+
+
+def link_generated_pages(text: str, file: Path) -> str:
+    """Makes the links to scenarios and to served lessons lead to the site's pages for them."""
+    scenarios = os.path.relpath(SCENARIOS, place(file).parent)
+    lessons = os.path.relpath("explorer", place(file).parent)
+
+    def cite(found: re.Match[str]) -> str:
+        if found["name"] is None:
+            return f"]({scenarios})"
+        return f"{found['text']}]({scenarios}#{found['name']})"
+
+    text = CITATION.sub(cite, text)
+    return SERVED_LESSON.sub(rf"]({lessons}/\g<name>.html)", text)
 
 
 def markdown(file: Path) -> str:
@@ -111,6 +134,7 @@ def stage(book: Path) -> None:
         text = markdown(file)
         if file.is_dir() or file.suffix == ".md":
             text, targets = relink(text, file)
+            text = link_generated_pages(text, file)
             pending += targets
         copy.write_text(with_site_link(text, file), encoding="utf-8")
 
@@ -118,6 +142,9 @@ def stage(book: Path) -> None:
     entries = [f"- [{file.relative_to(ROOT)}]({place(file)})\n" for file in others]
     index = "# Linked files\n\nThe manual links to these files of the repository.\n\n" + "".join(entries)
     (source / "linked-files.md").write_text(index, encoding="utf-8")
+    if BEFORE_SCENARIOS not in summary:
+        sys.exit(f"docs/SUMMARY.md has no entry {BEFORE_SCENARIOS.strip()}, which the page of scenarios follows")
+    summary = summary.replace(BEFORE_SCENARIOS, f"{BEFORE_SCENARIOS}- [Model scenarios]({SCENARIOS})\n")
     summary += "- [Linked files](linked-files.md)\n" + "".join(f"  {entry}" for entry in entries)
     (source / "SUMMARY.md").write_text(summary, encoding="utf-8")
 

@@ -138,6 +138,24 @@ fn the_list_names_every_scenario_once() {
 }
 
 #[test]
+fn a_scenario_is_described_alone_as_on_the_page_of_all() {
+    let one = text(&explore(&["describe", "fact4-fence-on-writes"]).stdout);
+    for part in
+        ["Assumes: nodes: 3, clients: 2", "no-lost-update violated in 16", "Excluded by: [protected writes]"]
+    {
+        assert!(one.contains(part), "{part} is not in\n{one}");
+    }
+    let all = text(&explore(&["describe"]).stdout);
+    assert!(all.starts_with("# Model scenarios\n"));
+    assert!(all.contains(&one));
+    for (name, advice) in [("fact4-fence-on-write", "did you mean"), ("custom~pause=1", "explore check")] {
+        let output = explore(&["describe", name]);
+        assert_eq!(output.status.code(), Some(2), "{name}");
+        assert!(text(&output.stderr).contains(advice), "{}", text(&output.stderr));
+    }
+}
+
+#[test]
 fn a_trace_file_is_printed_and_drawn_and_an_invalid_one_exits_with_2() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/support/counterexamples");
     let file = folder.join("s3-empty-restart-mutual-exclusion.json");

@@ -1,66 +1,79 @@
 //! The manual agrees with the scenarios.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use redfence_model::checker::registry;
 use redfence_model::explorer::{report, tour};
-use redfence_model::world::scenario;
 use redfence_testing::manual::pages_below;
 
 fn docs() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
-/// The file name and text of the model's README and of every page of the manual, except the generated scenario reference.
-fn pages() -> Vec<(String, String)> {
+fn read(page: &Path) -> String {
+    std::fs::read_to_string(page).expect("the page can be read")
+}
+
+fn scenario_names() -> BTreeSet<&'static str> {
+    registry::everything().iter().map(|entry| entry.name).collect()
+}
+
+/// The Markdown files of the repository.
+fn all_pages() -> Vec<PathBuf> {
+    let root = docs().join("..");
     let mut pages = Vec::new();
-    for path in pages_below(&docs()).into_iter().chain([docs().join("../model/README.md")]) {
-        let name = path.file_name().expect("a file").to_string_lossy().into_owned();
-        if name != "scenarios.md" {
-            pages.push((name, std::fs::read_to_string(path).expect("the page can be read")));
+    for folder in ["crates", "docs", "examples", "model", "proto", "python", "tests"] {
+        pages.extend(pages_below(&root.join(folder)));
+    }
+    for entry in std::fs::read_dir(root).expect("the folder can be read") {
+        let path = entry.expect("an entry").path();
+        if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path);
         }
     }
     pages
 }
 
-#[test]
-fn the_reference_has_one_anchor_per_scenario_and_is_rewritten_when_stale() {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("docs-{}", std::process::id()));
-    let all = scenario::everything();
-    assert!(report::rewrite(&folder.join("missing"), &all).is_err());
-    std::fs::create_dir_all(&folder).expect("a folder");
-    let lessons = tour::files().expect("every schedule is possible").len();
-    assert_eq!(report::rewrite(&folder, &all[1..]).expect("written").len(), lessons + 1);
-    assert_eq!(report::stale(&folder, &all).expect("read").len(), 1);
-    assert_eq!(report::rewrite(&folder, &all).expect("written").len(), 1);
-    assert!(report::stale(&folder, &all).expect("read").is_empty());
-    let page = std::fs::read_to_string(folder.join("reference/scenarios.md")).expect("the page");
-    for name in registry::everything().iter().map(|entry| entry.name) {
-        assert_eq!(page.matches(&format!("\n### {name}\n")).count(), 1, "{name}");
+/// The names in a page's citations. A citation is a link to the section "Scenarios" of `docs/concepts/model.md`
+/// whose text ends with a code span. `scripts/stage_site.py` makes it a link to that scenario in the site.
+fn cited_scenarios(page: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for (start, separator) in page.match_indices("`](") {
+        let (target, _) = page[start + separator.len()..].split_once(')').expect("the end of the link");
+        if target.ends_with("model.md#scenarios") {
+            let (_, name) = page[..start].rsplit_once('`').expect("the start of the code span");
+            names.push(name);
+        }
     }
-    std::fs::remove_dir_all(folder).expect("removed");
+    names
 }
 
 #[test]
-fn the_manuals_reference_has_a_scenario_only_while_a_page_cites_it() {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("cited-{}", std::process::id()));
-    let reference = folder.join("reference/scenarios.md");
-    std::fs::create_dir_all(folder.join("reference")).expect("a folder");
-    std::fs::copy(docs().join("reference/scenarios.md"), &reference).expect("copied");
-    for (text, is_listed) in [("[lossy](scenarios.md#fact3-tokens-lossy)", true), ("", false)] {
-        std::fs::write(folder.join("reference/other.md"), text).expect("written");
-        report::rewrite(&folder, &scenario::everything()).expect("written");
-        assert!(report::stale(&folder, &scenario::everything()).expect("read").is_empty());
-        let page = std::fs::read_to_string(&reference).expect("the page");
-        assert_eq!(page.contains("\n### fact3-tokens-lossy\n"), is_listed);
+fn the_page_of_scenarios_has_one_anchor_for_each() {
+    let page = report::scenario_page();
+    for name in scenario_names() {
+        assert_eq!(page.matches(&format!("\n### {name}\n")).count(), 1, "{name}");
     }
+}
+
+#[test]
+fn a_missing_or_changed_page_is_rewritten() {
+    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("docs-{}", std::process::id()));
+    assert!(report::rewrite(&folder.join("missing")).is_err());
+    std::fs::create_dir_all(&folder).expect("a folder");
+    let files = tour::files().expect("every schedule is possible");
+    assert_eq!(report::rewrite(&folder).expect("written").len(), files.len());
+    std::fs::write(folder.join("tour/pause.md"), "changed").expect("written");
+    assert_eq!(report::stale(&folder).expect("read").len(), 1);
+    assert_eq!(report::rewrite(&folder).expect("written").len(), 1);
+    assert!(report::stale(&folder).expect("read").is_empty());
     std::fs::remove_dir_all(folder).expect("removed");
 }
 
 #[test]
 fn the_generated_parts_are_up_to_date() {
-    let stale = report::stale(&docs(), &scenario::everything()).expect("the documents can be read");
+    let stale = report::stale(&docs()).expect("the documents can be read");
     assert!(stale.is_empty(), "run `cargo run --bin explore -- report --unsearched`: {stale:?}");
 }
 
@@ -71,23 +84,38 @@ fn the_tour_has_no_stray_file_and_the_analysis_links_to_every_lesson() {
         let present = entry.expect("an entry").file_name();
         assert!(files.iter().any(|(name, _)| present == **name), "no lesson generates {present:?}");
     }
-    let analysis = std::fs::read_to_string(docs().join("limitations.md")).expect("the page can be read");
-    for lesson in tour::lessons() {
-        assert!(analysis.contains(&format!("(tour/{}.md)", lesson.name)), "{}", lesson.name);
+    let analysis = read(&docs().join("limitations.md"));
+    for (number, lesson) in (1..).zip(tour::lessons()) {
+        let page = format!("(tour/{}.md)", lesson.name);
+        let entry_in_index = format!("(tour/README.md#{number}-");
+        assert!(analysis.contains(&page) || analysis.contains(&entry_in_index), "{}", lesson.name);
     }
 }
 
 #[test]
+fn every_cited_scenario_exists() {
+    let known = scenario_names();
+    let mut cited = 0;
+    for page in all_pages() {
+        for name in cited_scenarios(&read(&page)) {
+            assert!(known.contains(name), "{} cites `{name}`, which is not a scenario", page.display());
+            cited += 1;
+        }
+    }
+    assert!(cited >= 80, "the pages have only {cited} citations");
+}
+
+#[test]
 fn every_scenario_named_in_the_documents_exists() {
-    let known: BTreeSet<&str> = registry::everything().iter().map(|entry| entry.name).collect();
+    let known = scenario_names();
     let is_name = |word: &&str| {
         let family = word.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
         word.contains('-') && ["fact", "s", "l", "f", "v", "j", "q"].contains(&family)
     };
     let mut named = 0;
-    for (file, text) in pages() {
-        for name in text.split('`').skip(1).step_by(2).filter(is_name) {
-            assert!(known.contains(name), "{file} names `{name}`, which does not exist");
+    for page in pages_below(&docs()).into_iter().chain([docs().join("../model/README.md")]) {
+        for name in read(&page).split('`').skip(1).step_by(2).filter(is_name) {
+            assert!(known.contains(name), "{} names `{name}`, which does not exist", page.display());
             named += 1;
         }
     }

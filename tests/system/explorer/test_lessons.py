@@ -81,22 +81,23 @@ class Lesson:
     repair_steps: int
 
 
-def read_lesson(name):
-    """The facts on a lesson's page in the manual, which a test of the model keeps equal to its runs."""
-    text = (TOUR / f"{name}.md").read_text()
-    # The last number in the first column of each table.
-    failure, repair = re.findall(r"^\| (?:\d+–)?(\d+) \|.*\n\n", text, re.MULTILINE)
-    return Lesson(name, re.search(r"that violates `(.+)`", text)[1], int(failure), int(repair))
+def read_lesson(page, name):
+    """The facts in the conclusion and the tables of the open lesson, which the stepper must agree with."""
+    conclusion = page.locator("p", has_text="finds no schedule within its bounds")
+    tables = page.locator(".sides table").all()
+    failure, repair = (int(table.locator("a").last.get_attribute("data-go")) for table in tables)
+    return Lesson(name, conclusion.locator("code").last.text_content(), failure, repair)
 
 
 def check_every_lesson(page, every_step):
     """Follows "Next" from the first lesson to the last."""
-    names = re.findall(r"^\d+\. .*\((.+)\.md\)$", (TOUR / "README.md").read_text(), re.MULTILINE)
+    # The manual's index links to the page of a lesson, or else to its address in the explorer.
+    names = re.findall(r"(?:\]\(|:3000/tour/)([a-z-]+)(?:\.md)?\)", (TOUR / "README.md").read_text())
     for number, name in enumerate(names, 1):
         if number > 1:
             page.click("a[rel=next]")
         wait_for(page, f"document.querySelector('h1')?.innerText.startsWith('{number}. ')")
-        check_lesson(page, read_lesson(name), every_step)
+        check_lesson(page, read_lesson(page, name), every_step)
     assert page.locator("a[rel=next]").count() == 0
 
 

@@ -20,7 +20,7 @@ use redfence_model::checker::registry::{self, Entry, Finding, Run};
 use redfence_model::checker::{Control, now};
 use redfence_model::explorer::{draw, report, trace};
 use redfence_model::world;
-use redfence_model::world::scenario::{self, Size};
+use redfence_model::world::scenario::Size;
 
 use lookup::{find_scenario, select_property};
 use output::{USAGE_ERROR, print_json, print_line, report_error};
@@ -29,6 +29,10 @@ use output::{USAGE_ERROR, print_json, print_line, report_error};
 ///
 /// Without a command, serves the explorer. It opens on the first lesson, which shows a failure beside its
 /// repair, step by step. The verdicts of the scenarios are at /scenarios.
+///
+/// At /states you choose each step, and see how many more lead to a violation. That search stops at about 250,000
+/// states, and then marks a step as "search cut short", or as "within" if a shorter way may exist. The page decides a
+/// question of up to two million states by itself, for at most 30 s; check a larger one at /run first.
 #[derive(Parser)]
 #[command(name = "explore", version, args_conflicts_with_subcommands = true)]
 struct Args {
@@ -66,20 +70,45 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Print what a scenario shows, what it assumes and its expected verdicts, without searching.
+    ///
+    /// The output is Markdown. Without a name, it is the page of all scenarios in the manual's site.
+    Describe {
+        /// Name of the scenario.
+        scenario: Option<String>,
+    },
     /// Ask your own question, or search scenarios and compare the results with the expected verdicts.
     ///
     /// For example, does a pause lose an update if the store ignores tokens?
     ///
     ///   explore check --nodes 3 --clients 2 --ttl 3 --fault pause --fence none
     ///
-    /// The answer covers mutual exclusion, token order and lost updates. Ctrl-C stops the search, and prints what it
-    /// has found. The exit code is 3 if a question has a violation. Otherwise it is 1 if a property is left unknown, or
-    /// differs from its expected verdict.
+    /// A question begins with a few random runs. A depth-first search follows, on the
+    /// reduced model where that applies. Ctrl-C stops it, and prints what it has found.
+    /// Mutual exclusion, token order and lost updates each get one of these answers:
+    ///
+    ///   holds within these bounds  Every state was visited.
+    ///   violated in N steps        No shorter run violates the property.
+    ///   violated within N steps    The model is too large to rule out a shorter run.
+    ///   unknown                    The search was cut short, and random runs found
+    ///                              no violation.
+    ///
+    /// A warning follows if a chosen fault never happened, if no lock was granted after
+    /// it, or if an unfenced store is safe only because a write takes no time.
+    ///
+    /// The exit code is 3 if a question has a violation. Otherwise it is 1 if a property
+    /// is left unknown, or differs from its expected verdict. A recorded scenario has no
+    /// limit on time, and exits with 0 if it has its verdicts, violations included.
+    ///
+    /// A question has a name, such as `custom~protocol=classic~pause=1`, which
+    /// `explore trace` and the explorer's addresses accept. A development build
+    /// optimizes only the sizes 3/2, 5/2 and 5/3 (nodes/clients); for others, use
+    /// `cargo run --release`.
     #[command(verbatim_doc_comment)]
     Check(Box<check::Check>),
     /// Print the shortest trace to a violation of a property, or to an instance of it.
     ///
-    /// If the model is too large for that search, a shorter trace may exist, and the output says so.
+    /// If that search would need more than 2 GiB, a shorter trace may exist, and the output says so.
     Trace {
         /// Name of the scenario, or of a question such as `custom~fence=none~pause=1`.
         scenario: String,
@@ -102,15 +131,15 @@ enum Command {
     },
     /// Search two designs of a semaphore, and print the counterexample to counting on a majority.
     Semaphore,
-    /// Search everything and rewrite reference/scenarios.md and the tour in the manual.
+    /// Search everything and rewrite the manual's tour and its table of the debate.
     Report {
         /// Directory of the manual.
         #[arg(long, default_value = "docs")]
         docs: PathBuf,
-        /// Only check that the manual matches the expected verdicts, without searching.
+        /// Only check that the manual is up to date, without searching.
         #[arg(long)]
         check: bool,
-        /// Write the expected verdicts without searching; `check --all` verifies them.
+        /// Write the pages without searching; `check --all --models` verifies the verdicts that they cite.
         #[arg(long, conflicts_with = "check")]
         unsearched: bool,
     },
@@ -128,6 +157,7 @@ fn main() -> ExitCode {
         Command::Stateright(explorer) => explorer.serve(&control.stop),
         Command::Lessons(lessons) => lessons.write(),
         Command::List { json } => list(json),
+        Command::Describe { scenario } => describe(scenario.as_deref()),
         Command::Check(check) => check.run(&control),
         Command::Trace { scenario, property, json, svg } => {
             print_trace(&scenario, property.as_deref(), json, svg.as_deref(), &control)
@@ -152,6 +182,24 @@ fn list(json: bool) -> ExitCode {
         print_line(&format!("{:width$}  {}{size}", scenario.name, scenario.shows));
     }
     ExitCode::SUCCESS
+}
+
+fn describe(name: Option<&str>) -> ExitCode {
+    let Some(name) = name else {
+        print_line(report::scenario_page().trim_end());
+        return ExitCode::SUCCESS;
+    };
+    if world::question::is_question(name) {
+        eprintln!("explore: a question has no expected verdicts; `explore check {name}` answers it");
+        return ExitCode::from(USAGE_ERROR);
+    }
+    match find_scenario(name) {
+        Ok(entry) => {
+            print_line(report::description(&entry).trim_end());
+            ExitCode::SUCCESS
+        }
+        Err(code) => code,
+    }
 }
 
 fn print_trace(
@@ -272,15 +320,15 @@ fn serve_page(serve: Serve, control: &Control) -> ExitCode {
 
 fn report(docs: &Path, check: bool, unsearched: bool, control: &Control) -> ExitCode {
     let result = if check {
-        report::stale(docs, &scenario::everything())
+        report::stale(docs)
     } else if unsearched {
-        report::rewrite(docs, &scenario::everything())
+        report::rewrite(docs)
     } else {
         if check::Check::everything().run(control) != ExitCode::SUCCESS {
             eprintln!("explore: some results differ from the expected verdicts; the manual was not changed");
             return ExitCode::FAILURE;
         }
-        report::rewrite(docs, &scenario::everything())
+        report::rewrite(docs)
     };
     match result {
         Ok(files) if files.is_empty() => ExitCode::SUCCESS,

@@ -1,9 +1,10 @@
 //! Verdicts and traces as text, on the terminal and in the documents.
 
-mod citations;
+mod manual;
 mod reference;
 
-pub use reference::{rewrite, stale};
+pub use manual::{rewrite, stale};
+pub use reference::{description, scenario_page};
 
 use std::fmt::Write;
 use std::time::Duration;

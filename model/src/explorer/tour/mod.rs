@@ -125,9 +125,9 @@ pub fn legend(runs: &[Run; 2]) -> String {
     legend_for(uses, runs[0].trace.clock.unit != Unit::None)
 }
 
-/// Explains the drawings of all lessons.
-fn whole_legend() -> String {
-    legend_for(|_| true, true)
+/// Explains the drawings in the manual, none of which has a joiner.
+fn manual_legend() -> String {
+    legend_for(|word| word != "joiner", true)
 }
 
 fn legend_for(uses: impl Fn(&str) -> bool, is_timed: bool) -> String {
