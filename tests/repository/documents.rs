@@ -67,10 +67,9 @@ fn paths_in_the_documents_exist() {
         for (number, line) in prose(&read(&file)) {
             for path in line.split('`').skip(1).step_by(2).filter(|code| is_path(code)) {
                 found += 1;
-                // A README of a member names its own files; the table of rules names stores and
-                // tests from their folders.
+                // A README of a member names its own files.
                 let beside = file.with_file_name(path);
-                if !root.join(path).exists() && !beside.exists() && !file.ends_with("proto/safety.md") {
+                if !root.join(path).exists() && !beside.exists() {
                     let _ = writeln!(problems, "{}:{number}: {path}", file.display());
                 }
             }

@@ -114,6 +114,9 @@ class AsyncElection:
 
         It never yields an older term after a newer one, but can skip a short one. If it starts during an outage,
         the first result comes after the outage.
+
+        In an outage it can yield `None` earlier than Rust's watch. If a server stops during a wait, it asks again
+        first.
         """
         known = await self._first_reading()
         newest = 0

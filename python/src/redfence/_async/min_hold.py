@@ -1,4 +1,10 @@
-"""Stores a minimum hold in a lock's TTL, so that it does not depend on this process."""
+"""Stores a minimum hold in a lock's TTL, so that it does not depend on this process.
+
+After the process exits, the lock ends about 3% after the hold (a second more on etcd), or up to `ttl` and a sixth of
+the hold after the job if that is later. On PostgreSQL and etcd, a job that runs for longer than 86% of the hold less
+`ttl` can add a second hold. A lease cannot be detached during its hold. A read or write lock whose hold exceeds 84% of
+its `ttl` is not released, but expires.
+"""
 
 from __future__ import annotations
 

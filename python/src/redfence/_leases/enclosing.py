@@ -1,6 +1,12 @@
 """Which exclusive locks and claims the calling code holds.
 
 They are kept in a context variable, so the tasks that this code starts, and `asyncio.to_thread`, inherit them.
+
+A lease without a block covers the thread or task that acquired it until it is released, or if it is lost, until the
+next such acquisition. Tasks that outlast their block send no lease, but still state the versions that they read.
+`complete(lease=())` does not undo a read with `lease=claim`. For an idempotency key, another stated version is a new
+attempt, and a write that was applied can be repeated even in a lost block. If a lock around `work` is lost, `work`
+raises `LeaseLost` instead of starting another task.
 """
 
 from __future__ import annotations

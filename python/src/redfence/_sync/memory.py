@@ -138,6 +138,12 @@ class Memory(Values[T]):
         removed.
 
         `ttl` is the expiry of the value, and is refused together with `lock`.
+
+        Called by the function of a locked update of the same key, in the same thread or task and through the same
+        client, it raises `Rejected` after 5 s. If `change` itself writes the key in every run, the update never ends.
+        With an `idempotency_key`, an update that has waited over 5 s for a reserved key whose version stays waits
+        until the key's lock is free, and writes under the lock `KEY/redfence-retry`; a client that cannot lock writes
+        again after 10 minutes.
         """
         if lock and ttl not in (None, math.inf):
             raise Rejected(

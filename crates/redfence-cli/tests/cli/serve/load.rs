@@ -1,7 +1,7 @@
 //! Many clients of one server.
 //!
 //! `REDFENCE_LOAD=full REDFENCE_BIN=target/release/redfence scripts/test --test cli load -- --nocapture`
-//! makes the figures of `docs/reference/performance.md`.
+//! runs it at full size, and prints its rates.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
