@@ -220,7 +220,7 @@ def test_a_locked_update_waits_for_only_one_priority(rf, flaky, proxy, key):
 def test_the_wait_for_a_priority_leaves_the_whole_wait_for_the_lock(rf, flaky, proxy, key, monkeypatch):
     clock = [0]
     waits = []
-    for module in ("_sync.value_update", "_grant"):
+    for module in ("_sync.value_update", "_leases.grant"):
         monkeypatch.setattr(f"redfence.{module}.now", lambda: clock[-1])
     assert take_priority(rf, key)
     proxy.once("priority_holder", lambda forward: clock.append(100) or forward())

@@ -141,7 +141,7 @@ def test_ctrl_c_during_the_bookkeeping_frees_the_lock(rf, key, monkeypatch, meth
         monkeypatch.undo()
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(f"redfence._{method}", interrupt)
+    monkeypatch.setattr(f"redfence._leases.{method}", interrupt)
     lock = rf.lock(key, ttl=300)
     with pytest.raises(KeyboardInterrupt), lock:
         pass

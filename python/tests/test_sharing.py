@@ -201,17 +201,19 @@ from support import eventually, waiters
 signal.signal(signal.SIGINT, signal.default_int_handler)
 def interrupt():
     try:
-        eventually(lambda: waiters(rf, "a"))
+        eventually(lambda: waiters(rf, "b"))
     finally:
         os.killpg(0, signal.SIGINT)
 with redfence.local() as rf:
     rf.memory.write("kept", 1)
+    awaited = rf.acquire("b", ttl=300)
     try:
         with rf.lock("a", ttl=300):
             threading.Thread(target=interrupt).start()
-            rf.acquire("a", ttl=300, wait=None)
+            rf.acquire("b", ttl=300, wait=None)
     except KeyboardInterrupt:
-        with rf.lock("a"):
+        awaited.release()
+        with rf.lock("a"), rf.lock("b"):
             print(rf.memory.get("kept"))
 """
 
