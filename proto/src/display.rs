@@ -14,11 +14,11 @@ use crate::node::{NodeState, Obstacle};
 use crate::redlock::{AcquireFailure, Event, ExtendFailure, LostReason, Mode, ReleaseOutcome, Round};
 use crate::rejoin::{JoinOutcome, Step};
 use crate::values::tally::Verdict;
-use crate::values::{Record, Request, Stand};
+use crate::values::{Record, Request, Vote};
 
-impl fmt::Display for Stand {
+impl fmt::Display for Vote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.number, self.epoch)
+        write!(f, "{}/{}", self.counter, self.epoch)
     }
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for Record {
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Greet { longest } => write!(f, "greet longest {longest}"),
+            Self::Handshake { longest } => write!(f, "greet longest {longest}"),
             Self::Claim { epoch } => write!(f, "claim epoch {epoch}"),
             Self::Raise { from, epoch } => write!(f, "raise from {from} epoch {epoch}"),
             Self::Admit { epoch, floor, .. } => write!(f, "admit epoch {epoch} floor {floor}"),
@@ -61,7 +61,7 @@ impl core::error::Error for Obstacle {}
 impl fmt::Display for NodeState {
     /// The node record, the counter and the lock key: `epoch 1 high 7; number 7; A 500ms`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; number {}", self.record, self.number)?;
+        write!(f, "{}; number {}", self.record, self.counter)?;
         if self.restarted {
             f.write_str("; restarted")?;
         }
@@ -186,7 +186,7 @@ impl fmt::Display for JoinOutcome {
             Self::Started { floor } => write!(f, "bootstrapped, tokens above {floor}"),
             Self::Unanswered { silent } => write!(f, "too few nodes vote, and {silent} did not respond"),
             Self::Stopped { at } => write!(f, "stopped at {at}"),
-            Self::NumbersLost { known } => {
+            Self::CountersLost { known } => {
                 write!(f, "fewer than a quorum of nodes kept their token counters: {known}")
             }
             Self::OtherSize { at } => write!(f, "nodes {at} belong to a cluster of another size"),

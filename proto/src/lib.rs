@@ -116,4 +116,4 @@ pub use values::symmetry::ByNode;
 pub use values::tally::{NodeId, NodeSet, Quorum, Verdict};
 pub use values::time::Timestamp;
 pub use values::validity::{Drift, Ttl};
-pub use values::{FencingToken, Owner, Request, Stand};
+pub use values::{FencingToken, Owner, Request, Vote};

@@ -16,7 +16,7 @@ pub struct Inspection {
     pub remaining: Option<Duration>,
     /// On Redis, the node's token counter for this lock's hash slot, which other locks share. On other
     /// back ends, the holder's token.
-    pub number: Option<u64>,
+    pub counter: Option<u64>,
     /// The node record, which includes the node's epoch if it votes.
     pub record: Record,
     /// Whether restarts of this node are detected. If not, because `INFO` is denied, the node keeps its
@@ -101,7 +101,7 @@ impl Inspection {
         Self {
             holder: None,
             remaining: None,
-            number: None,
+            counter: None,
             record,
             restarts_seen: true,
             label: None,

@@ -21,7 +21,7 @@ pub trait Recorder: Send + Sync + fmt::Debug {
     }
 
     /// Records one step of an acquisition on PostgreSQL, etcd or ZooKeeper, whose state machine is
-    /// [`Campaign`](queue::Campaign). The default does nothing.
+    /// [`QueuedAcquisition`](queue::QueuedAcquisition). The default does nothing.
     fn record_queue(&self, owner: Owner, step: QueueStep<'_>) {
         let _ = (owner, step);
     }

@@ -137,7 +137,7 @@ pub enum NodeAnswer {
     /// The node granted the lock to this owner.
     Granted {
         /// The node's token counter for this lock; 0 in classic mode.
-        number: u64,
+        counter: u64,
     },
     /// Another owner has the key, or it is a waiter's turn.
     Taken {
@@ -171,8 +171,8 @@ impl fmt::Display for NodeAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Silent => f.write_str("no answer yet"),
-            Self::Granted { number: 0 } => f.write_str("granted"),
-            Self::Granted { number } => write!(f, "granted {number}"),
+            Self::Granted { counter: 0 } => f.write_str("granted"),
+            Self::Granted { counter } => write!(f, "granted {counter}"),
             Self::Taken { remaining: None } => f.write_str("held by another"),
             Self::Taken { remaining: Some(left) } => write!(f, "held by another for {}ms", left.as_millis()),
             Self::NotMine => f.write_str("not ours"),
@@ -257,7 +257,7 @@ impl<A> Report<A> {
             Availability::Recovering(wait) => {
                 format!("the nodes can vote again in {:.1} s, when their quarantine ends", wait.as_secs_f64())
             }
-            Availability::Blocked(JoinOutcome::NumbersLost { .. }) => {
+            Availability::Blocked(JoinOutcome::CountersLost { .. }) => {
                 "fewer than a quorum of nodes kept their token counters: run redfence init".to_owned()
             }
             Availability::Blocked(JoinOutcome::Unanswered { silent }) => {

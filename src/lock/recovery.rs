@@ -7,7 +7,7 @@ use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
 use crate::proto::NodeSet;
 use crate::proto::rejoin::{JoinOutcome, Start};
-use crate::proto::values::MAX_NUMBER;
+use crate::proto::values::MAX_COUNTER;
 
 /// An operator's settings for bootstrapping the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -131,7 +131,7 @@ impl Admin<'_> {
 
 fn checked(first: FirstStart) -> Result<FirstStart, ConfigError> {
     match first.floor {
-        ..MAX_NUMBER => Ok(first),
-        floor => Err(ConfigError::Floor { floor, max: MAX_NUMBER - 1 }),
+        ..MAX_COUNTER => Ok(first),
+        floor => Err(ConfigError::Floor { floor, max: MAX_COUNTER - 1 }),
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn joined(outcome: JoinOutcome) {
         JoinOutcome::Started { .. } => "started",
         JoinOutcome::Unanswered { .. } => "unanswered",
         JoinOutcome::Stopped { .. } => "stopped",
-        JoinOutcome::NumbersLost { .. } => "numbers_lost",
+        JoinOutcome::CountersLost { .. } => "numbers_lost",
         JoinOutcome::OtherSize { .. } => "other_size",
         JoinOutcome::OtherCluster { .. } | JoinOutcome::Replaced { .. } => "other_cluster",
         JoinOutcome::Exhausted => "exhausted",

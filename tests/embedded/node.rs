@@ -14,7 +14,7 @@ use redfence::node::{EmbeddedNode, NodeHandle, NodeOptions};
 use redfence::{DistributedLock, LockBuilder};
 use redfence_proto::node::keys::{Keys, NODE_RECORD};
 use redfence_proto::node::lua::{INDEX, Script, TOMBSTONE_PREFIX};
-use redfence_proto::values::MAX_NUMBER;
+use redfence_proto::values::MAX_COUNTER;
 use redfence_proto::{Drift, FencingToken};
 use redfence_testing::SHORT_DEADLINE;
 use redis::aio::MultiplexedConnection;
@@ -458,7 +458,7 @@ async fn without_auto_join_nodes_vote_only_after_init() {
     let non_voting = error.report().unwrap().count(|answer| *answer == NodeAnswer::Empty);
     assert!(matches!(error, RunError::Acquire(AcquireError::NoQuorum { .. })) && non_voting >= 2, "{error}");
     let first = |floor| FirstStart { floor, trust_restarts: false };
-    assert!(matches!(locks.admin().init(first(MAX_NUMBER)).await, Err(ConfigError::Floor { .. })));
+    assert!(matches!(locks.admin().init(first(MAX_COUNTER)).await, Err(ConfigError::Floor { .. })));
     let started = within_deadline(locks.admin().init(first(500))).await.unwrap();
     assert_eq!(started.outcome, JoinOutcome::Started { floor: 501 });
     let guard = within_deadline(locks.try_acquire("job")).await.unwrap();

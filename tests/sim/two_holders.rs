@@ -188,7 +188,7 @@ fn a_late_deletion_does_not_remove_a_valid_lease() {
     // X was noticed a TTL ago, so no rejoin has a reason to wait.
     let noticed = Rc::new(Cell::new(false));
     let flag = Rc::clone(&noticed);
-    Harness::join(&early, move |step| flag.set(step != JoinStep::Look));
+    Harness::join(&early, move |step| flag.set(step != JoinStep::Probe));
     harness.until("X is noticed", |_| noticed.get());
     harness.world.crash(early.host);
     harness.run_for(TTL + SECOND);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use redfence::lock::DEFAULT_TTL;
 use redfence_proto::Owner;
-use redfence_proto::values::MAX_NUMBER;
+use redfence_proto::values::MAX_COUNTER;
 
 use crate::agents::args::AgentsArgs;
 use crate::doctor::DoctorArgs;
@@ -301,7 +301,7 @@ pub(crate) struct JoinArgs {
 pub(crate) struct InitArgs {
     /// Issue tokens above this number from now on, also on running nodes. New nodes default to the
     /// time in microseconds; 0 gives them small tokens.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(..=MAX_NUMBER))]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(..=MAX_COUNTER))]
     pub(crate) floor: Option<u64>,
     /// Do not wait for this node: you vouch that it is stopped, and not merely unreachable.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]

@@ -41,7 +41,7 @@ pub(crate) fn of_report(report: &Report) -> Option<&'static str> {
 /// The advice for restoring the nodes' votes.
 pub(crate) fn next_step(availability: Option<Availability>) -> &'static str {
     match availability {
-        Some(Availability::Blocked(JoinOutcome::NumbersLost { .. })) => {
+        Some(Availability::Blocked(JoinOutcome::CountersLost { .. })) => {
             "run redfence init: a majority of the nodes lost its data, so waiting does not help"
         }
         Some(Availability::Blocked(JoinOutcome::Unanswered { .. })) => {

@@ -69,7 +69,7 @@ impl<const N: usize> ScriptedRun<N> {
     /// Executes a grant, asserts the node's counter, and delivers the reply.
     fn grant(&mut self, node: u8, client: u8, counter: u8) -> &mut Self {
         self.execute(client, node);
-        assert_eq!(self.state.nodes[usize::from(node)].number, counter, "node {node}");
+        assert_eq!(self.state.nodes[usize::from(node)].counter, counter, "node {node}");
         self.deliver(client, node)
     }
 
@@ -146,7 +146,7 @@ fn a_wiped_node_that_votes_repeats_a_token() {
 /// A wiped node rejoins, and a client then tries to win with that node's earlier vote.
 fn a_node_that_joins(mutant: Option<&str>) -> ScriptedRun<3> {
     let settings = faults(Faults { wipe: 1, ..Faults::NONE });
-    let settings = Settings { joiners: ONE_JOINER, numbers: [1, 0, 0, 0, 0], ..settings };
+    let settings = Settings { joiners: ONE_JOINER, counters: [1, 0, 0, 0, 0], ..settings };
     let mutants = mutant.map_or(Mutants::NONE, |name| Mutants::named(name).expect("a mutant"));
     let mut run = ScriptedRun::<3>::new(Settings { mutants, ..settings });
     run.begin(A).grant(0, A, 2).step(Action::Wipe(0));
@@ -187,7 +187,7 @@ fn a_counter_above_the_requested_one_is_no_confirmation() {
 fn two_joiners_at_once_on_five_nodes_keep_the_order() {
     let settings = Settings {
         nodes: 5,
-        numbers: [2, 0, 0, 0, 0],
+        counters: [2, 0, 0, 0, 0],
         joiners: TWO_JOINERS,
         ..faults(Faults { wipe: 3, ..Faults::NONE })
     };
@@ -216,7 +216,7 @@ fn two_joiners_at_once_on_five_nodes_keep_the_order() {
 fn a_late_raise(mutant: Option<&str>) -> ScriptedRun<3> {
     let mutants = mutant.map_or(Mutants::NONE, |name| Mutants::named(name).expect("a mutant"));
     let settings = Settings {
-        numbers: [0, 1, 0, 0, 0],
+        counters: [0, 1, 0, 0, 0],
         joiners: TWO_JOINERS,
         mutants,
         ..faults(Faults { restart: 1, wipe: 1, ..Faults::NONE })
@@ -306,7 +306,7 @@ fn a_bootstrap_that_arrives_after_its_node_was_wiped_is_harmless() {
 fn a_claim_and_an_old_copy(mutant: Option<&str>) -> ScriptedRun<3> {
     let mutants = mutant.map_or(Mutants::NONE, |name| Mutants::named(name).expect("a mutant"));
     let settings = Settings {
-        numbers: [1, 0, 0, 0, 0],
+        counters: [1, 0, 0, 0, 0],
         joiners: ONE_JOINER,
         // Requests survive the restart, as through a proxy.
         reduction: Reduction::PartialOrder,

@@ -1,6 +1,6 @@
 //! The fencing rule (R9): which accesses a key admits.
 //!
-//! A key keeps one high-water [`Mark`] for each lock, because the tokens of different locks are not ordered.
+//! A key keeps one [`HighWaterMark`] for each lock, because the tokens of different locks are not ordered.
 //!
 //! 1. A token is refused if it is smaller than its lock's mark. Otherwise it becomes that mark, on
 //!    reads as well as writes. A token without a lock name is compared with all marks, and its mark
@@ -50,7 +50,7 @@ impl<'a> From<&'a Fence> for LockToken<'a> {
 
 /// The smallest token of one lock that a key still admits.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Mark {
+pub struct HighWaterMark {
     /// The lock's name. It is empty for tokens without one.
     pub lock: String,
     /// The largest token seen, or its [`successor`] after a stale write.
@@ -159,7 +159,7 @@ pub enum Needed<'a> {
 
 impl Needed<'_> {
     /// Whether the step needs this mark, whose token has read this version.
-    pub fn includes(self, mark: &Mark, read_version: Option<u64>) -> bool {
+    pub fn includes(self, mark: &HighWaterMark, read_version: Option<u64>) -> bool {
         match self {
             Self::ToAdmit(lock) => is_comparable(lock, mark),
             Self::ToNoteWrite(lock) => mark.lock == lock || !mark.stale,
@@ -168,7 +168,7 @@ impl Needed<'_> {
     }
 }
 
-fn is_comparable(lock: &str, mark: &Mark) -> bool {
+fn is_comparable(lock: &str, mark: &HighWaterMark) -> bool {
     lock.is_empty() || mark.lock.is_empty() || mark.lock == lock
 }
 
@@ -176,7 +176,7 @@ fn is_comparable(lock: &str, mark: &Mark) -> bool {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Fencing {
     /// Sorted by lock, so that equal states compare equal.
-    marks: Vec<Mark>,
+    marks: Vec<HighWaterMark>,
     /// For each lock whose mark's token has read the key: the latest version that it has seen.
     read_versions: BTreeMap<String, u64>,
     reserved_until: Option<i64>,
@@ -184,7 +184,7 @@ pub struct Fencing {
 
 impl Fencing {
     /// Restores stored state, which has at most one mark for each lock.
-    pub fn new(mut marks: Vec<Mark>, reserved_until: Option<i64>) -> Self {
+    pub fn new(mut marks: Vec<HighWaterMark>, reserved_until: Option<i64>) -> Self {
         marks.sort_unstable_by(|a, b| a.lock.cmp(&b.lock));
         Self { marks, read_versions: BTreeMap::new(), reserved_until }
     }
@@ -202,12 +202,12 @@ impl Fencing {
     }
 
     /// All marks, sorted by lock.
-    pub const fn marks(&self) -> &[Mark] {
+    pub const fn marks(&self) -> &[HighWaterMark] {
         self.marks.as_slice()
     }
 
     /// The mark of one lock.
-    pub fn mark(&self, lock: &str) -> Option<&Mark> {
+    pub fn mark(&self, lock: &str) -> Option<&HighWaterMark> {
         self.position(lock).ok().map(|at| &self.marks[at])
     }
 
@@ -317,7 +317,7 @@ impl Fencing {
         let LockToken { lock, token } = fence;
         match self.position(lock) {
             Ok(at) => (self.marks[at].token, self.marks[at].stale) = (token, false),
-            Err(at) => self.marks.insert(at, Mark { lock: lock.to_owned(), token, stale: false }),
+            Err(at) => self.marks.insert(at, HighWaterMark { lock: lock.to_owned(), token, stale: false }),
         }
     }
 

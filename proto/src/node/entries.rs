@@ -10,7 +10,7 @@ use crate::{Owner, Ttl};
 /// A [`Store`] that also has tombstones and a quarantine. It keeps its own index of them and of the lock key.
 pub trait Entries: Store {
     /// The remaining TTL of the existing lock key, in milliseconds.
-    fn life(&self) -> u64;
+    fn remaining_ttl(&self) -> u64;
     /// Whether the node grants no new lock for now.
     fn is_quarantined(&mut self) -> bool;
     /// Whether the owner has a tombstone.
@@ -83,7 +83,7 @@ fn renew<S: Entries>(
     if let Some(ttl) = ttl {
         record_ttl(store, ttl, mutants)?;
     }
-    Ok(Reply::Held { remaining_ttl: store.life().max(1), epoch })
+    Ok(Reply::Held { remaining_ttl: store.remaining_ttl().max(1), epoch })
 }
 
 fn end<S: Entries>(
@@ -105,7 +105,7 @@ fn end<S: Entries>(
 
 /// The remaining milliseconds of the owner's key, if the node has it.
 fn remaining_ttl<S: Entries>(store: &S, owner: Owner) -> Result<Option<u64>, Obstacle> {
-    Ok(store.is_signed_by(owner)?.then(|| store.life().max(1)))
+    Ok(store.is_signed_by(owner)?.then(|| store.remaining_ttl().max(1)))
 }
 
 /// Keeps the longest TTL in the node record, where it determines the quarantine of a later bootstrap.

@@ -13,7 +13,7 @@ pub struct NodeState {
     /// The node record.
     pub record: Record,
     /// The counter of the lock's slot.
-    pub number: u64,
+    pub counter: u64,
     /// The lock key's owner and remaining TTL in milliseconds.
     pub lock: Option<(Owner, u64)>,
     /// The server has restarted, and has had no handshake since.
@@ -25,7 +25,7 @@ impl NodeState {
     pub const fn member(epoch: u64, floor: u64) -> Self {
         let terms = Some(Terms { cluster: 1, nodes: 0, longest: 0, trusts_restarts: false });
         let record = Record { epoch: Some(epoch), joining: None, high: Some(floor), terms };
-        Self { record, number: floor, lock: None, restarted: false }
+        Self { record, counter: floor, lock: None, restarted: false }
     }
 
     /// Reduces the key's remaining TTL by `millis`, and expires it at zero.
@@ -59,23 +59,23 @@ impl Store for NodeState {
     }
 
     fn replace_record(&mut self, record: Record, floor: u64) {
-        (self.record, self.number) = (record, floor);
+        (self.record, self.counter) = (record, floor);
     }
 
-    fn is_of_another_life(&self) -> bool {
+    fn is_of_another_incarnation(&self) -> bool {
         self.restarted
     }
 
-    fn sign_life(&mut self) {
+    fn record_incarnation(&mut self) {
         self.restarted = false;
     }
 
-    fn number(&self) -> u64 {
-        self.number
+    fn counter(&self) -> u64 {
+        self.counter
     }
 
-    fn set_number(&mut self, counter: u64) {
-        self.number = counter;
+    fn set_counter(&mut self, counter: u64) {
+        self.counter = counter;
     }
 
     fn is_locked(&self) -> bool {

@@ -7,7 +7,7 @@ use super::store::{Obstacle, Store};
 use crate::mutant::{Mutants, hook};
 use crate::redlock::Reply;
 use crate::values::validity::Ttl;
-use crate::values::{MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Request, Stand};
+use crate::values::{MAX_COUNTER, MAX_HINT_LEAD, Owner, Record, Request, Vote};
 
 pub(crate) fn acquire_classic<S: Store>(
     store: &mut S,
@@ -20,7 +20,7 @@ pub(crate) fn acquire_classic<S: Store>(
         return Ok(Reply::Taken { counter: 0 });
     }
     store.set_lock(owner, ttl);
-    Ok(Reply::Vote(Stand::CLASSIC))
+    Ok(Reply::Vote(Vote::CLASSIC))
 }
 
 pub(crate) fn extend<S: Store>(
@@ -59,16 +59,16 @@ pub(crate) fn acquire<S: Store>(
     };
     if is_taken(store, mutants) {
         store.lock_obstacle()?;
-        return Ok(Reply::Taken { counter: store.number() });
+        return Ok(Reply::Taken { counter: store.counter() });
     }
     let raised = granted_counter(store, hint, mutants);
     // All checks precede the first write, so that an error leaves no partial grant.
-    if raised > MAX_NUMBER {
+    if raised > MAX_COUNTER {
         return Err(Obstacle::Exhausted);
     }
     store.set_lock(owner, ttl);
     raise_counter(store, record, raised, mutants);
-    Ok(Reply::Vote(Stand { number: raised, epoch }))
+    Ok(Reply::Vote(Vote { counter: raised, epoch }))
 }
 
 pub(crate) fn confirm<S: Store>(
@@ -84,11 +84,11 @@ pub(crate) fn confirm<S: Store>(
     if !may_confirm(store, owner, mutants)? {
         return Ok(Reply::NotMine);
     }
-    if counter > MAX_NUMBER {
+    if counter > MAX_COUNTER {
         return Err(Obstacle::Exhausted);
     }
     let raised = write_back(store, record, counter, mutants);
-    Ok(Reply::Vote(Stand { number: raised, epoch }))
+    Ok(Reply::Vote(Vote { counter: raised, epoch }))
 }
 
 /// The epoch in which the node votes. A node that is new, or has restarted, has none.
@@ -109,7 +109,7 @@ fn may_confirm<S: Store>(store: &S, owner: Owner, mutants: Mutants) -> Result<bo
 
 fn granted_counter<S: Store>(store: &S, hint: u64, mutants: Mutants) -> u64 {
     hook!(mutants, granted_counter(store, hint));
-    next_counter(store.number(), hint)
+    next_counter(store.counter(), hint)
 }
 
 /// The hint lets a lagging node catch up, so that a quorum agrees without a confirm round. A hint that is far
@@ -122,8 +122,8 @@ fn next_counter(counter: u64, hint: u64) -> u64 {
 /// Raises the counter for a confirm round, and returns it.
 fn write_back<S: Store>(store: &mut S, record: Record, requested: u64, mutants: Mutants) -> u64 {
     hook!(mutants, write_back(store, record, requested));
-    let raised = confirmed_counter(store.number(), requested);
-    if raised != store.number() {
+    let raised = confirmed_counter(store.counter(), requested);
+    if raised != store.counter() {
         raise_counter(store, record, raised, mutants);
     }
     raised
@@ -136,10 +136,10 @@ fn confirmed_counter(counter: u64, requested: u64) -> u64 {
 }
 
 fn raise_counter<S: Store>(store: &mut S, record: Record, counter: u64, mutants: Mutants) {
-    store.set_number(counter);
+    store.set_counter(counter);
     // The bound covers all locks, so that a join need not read every slot's counter.
     if exceeds_bound(record, counter, mutants) {
-        let high = Some(counter.saturating_add(S::HIGH_LEAD).min(MAX_NUMBER));
+        let high = Some(counter.saturating_add(S::HIGH_LEAD).min(MAX_COUNTER));
         store.set_record(Record { high, ..record });
     }
 }
@@ -157,12 +157,12 @@ fn handshake<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<
         return Ok(record);
     }
     let trusted = record.terms.is_some_and(|terms| terms.trusts_restarts);
-    if store.is_of_another_life() && !trusted {
+    if store.is_of_another_incarnation() && !trusted {
         record = without_vote(record, mutants);
     }
     note_ttl(&mut record, longest, mutants);
     store.set_record(record);
-    store.sign_life();
+    store.record_incarnation();
     Ok(record)
 }
 
@@ -181,7 +181,7 @@ fn note_ttl(record: &mut Record, longest: u64, mutants: Mutants) {
 /// Executes the handshake, or one step of a join if its precondition holds. Returns the node record. An `Err`
 /// has changed nothing.
 pub fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<Record, Obstacle> {
-    let longest = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
+    let longest = if let Request::Handshake { longest } = request { longest.as_millis() } else { 0 };
     // Each step includes the handshake, because it may be the first request to a new incarnation.
     let record = handshake(store, longest, mutants)?;
     if !precondition_holds(request, record, mutants) {
@@ -190,7 +190,7 @@ pub fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Resu
     match request {
         Request::Claim { epoch } => {
             store.set_record(Record { joining: Some(epoch), ..record });
-            store.sign_life();
+            store.record_incarnation();
         }
         Request::Begin { .. } => store.set_record(Record { high: Some(0), ..record }),
         Request::Raise { epoch, .. } => store.set_record(Record { epoch: Some(epoch), ..record }),
@@ -198,7 +198,7 @@ pub fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Resu
             let admitted =
                 Record { epoch: Some(epoch), joining: None, high: Some(floor), terms: Some(terms) };
             store.replace_record(admitted, floor);
-            store.sign_life();
+            store.record_incarnation();
         }
         Request::Forget { .. } => store.set_record(Record { epoch: None, ..record }),
         _ => return Ok(record),

@@ -10,7 +10,7 @@ pub enum Obstacle {
     WrongType,
     /// The lock key has no TTL: it is not a lock.
     NoTtl,
-    /// The counter would exceed [`MAX_NUMBER`](crate::values::MAX_NUMBER).
+    /// The counter would exceed [`MAX_COUNTER`](crate::values::MAX_COUNTER).
     Exhausted,
 }
 
@@ -27,13 +27,13 @@ pub trait Store {
     fn replace_record(&mut self, record: Record, floor: u64);
     /// Whether the node record belongs to another incarnation of the server. False if that cannot be
     /// detected.
-    fn is_of_another_life(&self) -> bool;
+    fn is_of_another_incarnation(&self) -> bool;
     /// Stores the server's current incarnation in the node record.
-    fn sign_life(&mut self);
+    fn record_incarnation(&mut self);
     /// The counter of the lock's slot.
-    fn number(&self) -> u64;
+    fn counter(&self) -> u64;
     /// Writes the counter of the lock's slot.
-    fn set_number(&mut self, counter: u64);
+    fn set_counter(&mut self, counter: u64);
     /// Whether a lock key exists, whatever it holds.
     fn is_locked(&self) -> bool;
     /// Why the existing lock key cannot be a lock, if so.

@@ -3,7 +3,7 @@ use crate::mutant::Mutants;
 use crate::redlock::{Operation, Reply};
 use crate::rejoin::node::Node;
 use crate::values::validity::Ttl;
-use crate::values::{MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Request, Stand, Terms};
+use crate::values::{MAX_COUNTER, MAX_HINT_LEAD, Owner, Record, Request, Terms, Vote};
 
 const A: Owner = Owner::from_bits(0xA);
 const B: Owner = Owner::from_bits(0xB);
@@ -21,7 +21,7 @@ fn execute(state: &mut NodeState, operation: Operation) -> Result<Reply, Obstacl
 }
 
 fn vote(counter: u64) -> Result<Reply, Obstacle> {
-    Ok(Reply::Vote(Stand { number: counter, epoch: 1 }))
+    Ok(Reply::Vote(Vote { counter, epoch: 1 }))
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_confirm_never_lowers_and_needs_the_key() {
     assert_eq!(execute(&mut node, Operation::Confirm { owner: A, counter: 3 }), vote(5));
     assert_eq!(execute(&mut node, Operation::Confirm { owner: A, counter: 9 }), vote(9));
     assert_eq!(execute(&mut node, Operation::Confirm { owner: B, counter: 99 }), Ok(Reply::NotMine));
-    assert_eq!(node.number, 9);
+    assert_eq!(node.counter, 9);
 }
 
 const TERMS: Terms = Terms { cluster: 9, nodes: 3, longest: 50, trusts_restarts: false };
@@ -61,7 +61,7 @@ fn a_new_node_does_not_vote_until_it_is_admitted() {
     let acquire = Operation::Acquire { owner: A, ttl: ttl(9), hint: 0 };
     assert_eq!(execute(&mut node, acquire), Ok(Reply::NoVote));
     assert_eq!(execute(&mut node, Operation::Confirm { owner: A, counter: 1 }), Ok(Reply::NoVote));
-    assert_eq!(record_after(&mut node, Request::Greet { longest: ttl(9) }), Record::default());
+    assert_eq!(record_after(&mut node, Request::Handshake { longest: ttl(9) }), Record::default());
     let admit = |epoch| Request::Admit { epoch, floor: 5, terms: TERMS };
     assert_eq!(record_after(&mut node, admit(1)), Record::default(), "nobody has claimed it");
     assert_eq!(node, NodeState::default(), "nothing was changed");
@@ -101,14 +101,14 @@ fn a_node_leaves_only_the_epoch_that_is_named() {
 #[test]
 fn a_server_in_a_new_incarnation_has_no_vote() {
     let restarted = NodeState { restarted: true, ..NodeState::member(1, 6) };
-    for request in [Request::Greet { longest: ttl(9) }, Request::Raise { from: 1, epoch: 4 }] {
+    for request in [Request::Handshake { longest: ttl(9) }, Request::Raise { from: 1, epoch: 4 }] {
         let mut node = restarted;
         assert_eq!(record_after(&mut node, request).epoch, None, "{request:?}");
         assert_eq!(execute(&mut node, Operation::Confirm { owner: A, counter: 1 }), Ok(Reply::NoVote));
     }
     let mut trusted = restarted;
     trusted.record.terms = Some(Terms { trusts_restarts: true, ..TERMS });
-    let record = record_after(&mut trusted, Request::Greet { longest: ttl(99) });
+    let record = record_after(&mut trusted, Request::Handshake { longest: ttl(99) });
     assert_eq!((record.epoch, record.terms.map(|terms| terms.longest)), (Some(1), Some(99)));
     let mut claimed = NodeState { restarted: true, ..NodeState::default() };
     claimed.record.joining = Some(4);
@@ -119,7 +119,7 @@ fn a_server_in_a_new_incarnation_has_no_vote() {
 #[test]
 fn neither_a_hint_nor_a_confirm_exhausts_the_counter() {
     let mut node = NodeState::member(1, 4);
-    let far = MAX_NUMBER - 1;
+    let far = MAX_COUNTER - 1;
     assert_eq!(execute(&mut node, Operation::Acquire { owner: A, ttl: ttl(9), hint: far }), vote(5));
     let confirmed = execute(&mut node, Operation::Confirm { owner: A, counter: far });
     assert_eq!(confirmed, vote(5 + MAX_HINT_LEAD));
@@ -152,9 +152,9 @@ fn a_classic_check_reads_only_the_owners_key() {
 #[test]
 fn an_exhausted_counter_gives_an_error_and_never_repeats() {
     // The hint is too far ahead, so it is ignored.
-    let mut node = NodeState::member(1, MAX_NUMBER - 1);
+    let mut node = NodeState::member(1, MAX_COUNTER - 1);
     let acquire = Operation::Acquire { owner: A, ttl: ttl(9), hint: u64::MAX };
-    assert_eq!(execute(&mut node, acquire), vote(MAX_NUMBER));
+    assert_eq!(execute(&mut node, acquire), vote(MAX_COUNTER));
     node.expire();
     let before = node;
     assert_eq!(execute(&mut node, acquire), Err(Obstacle::Exhausted));

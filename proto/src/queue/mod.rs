@@ -50,7 +50,7 @@ use leaving::LeavePhase;
 
 /// One queued acquisition, from the creation of its queue entry to the removal.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Campaign {
+pub struct QueuedAcquisition {
     phase: Phase,
 }
 
@@ -65,7 +65,7 @@ enum Phase {
     Done,
 }
 
-impl Campaign {
+impl QueuedAcquisition {
     /// Begins an acquisition with a request to create its queue entry.
     pub fn new(config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Self {
         out.push(Output::Enter(config.wait));

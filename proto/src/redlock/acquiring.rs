@@ -16,7 +16,7 @@ use super::keys::KeyTracker;
 use super::operation::Reply;
 use crate::mutant::hook;
 use crate::redlock::{AcquireFailure, Config, Round};
-use crate::values::Stand;
+use crate::values::Vote;
 use crate::values::symmetry::ByNode;
 use crate::values::tally::{NodeId, NodeSet, Verdict};
 use crate::values::time::Timestamp;
@@ -24,7 +24,7 @@ use crate::values::time::Timestamp;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct AcquirePhase<const MAX: usize> {
     /// Each node's latest vote, unless the node has since refused or failed.
-    latest_votes: [Option<Stand>; MAX],
+    latest_votes: [Option<Vote>; MAX],
     /// Nodes that refused or failed. A late vote removes a node from this set.
     refused: NodeSet,
     /// The refusing nodes that reported another owner's key, or no key of this owner.
@@ -36,7 +36,7 @@ pub(super) struct AcquirePhase<const MAX: usize> {
 pub(super) enum Decision {
     Wait,
     Confirm(u64),
-    Won(Stand, Timestamp),
+    Won(Vote, Timestamp),
     Lost(AcquireFailure),
 }
 
@@ -111,22 +111,22 @@ impl<const MAX: usize> AcquirePhase<MAX> {
     }
 
     /// The token rule: a vote, which is a counter and an epoch, wins once a quorum has returned it.
-    fn winning_vote(&self, config: &Config) -> Option<Stand> {
+    fn winning_vote(&self, config: &Config) -> Option<Vote> {
         hook!(config.mutants, winning_vote(self, config));
-        let support = |vote: &Stand| self.votes().filter(|other| other == vote).count();
+        let support = |vote: &Vote| self.votes().filter(|other| other == vote).count();
         self.votes().find(|vote| config.quorum.is_reached_by(support(vote)))
     }
 
     /// The counter of the next confirm round. It is above the previous round's, which bounds their number.
     fn counter_to_confirm(&self, config: &Config) -> Option<u64> {
         hook!(config.mutants, counter_to_confirm());
-        let largest = self.votes().map(|vote| vote.number).max()?;
+        let largest = self.votes().map(|vote| vote.counter).max()?;
         let has_quorum = config.quorum.is_reached_by(self.votes().count());
         (has_quorum && largest > self.confirm_counter).then_some(largest)
     }
 
     /// The vote that this reply casts.
-    fn vote_in(&self, config: &Config, node: NodeId, round: Round, reply: Reply) -> Option<Stand> {
+    fn vote_in(&self, config: &Config, node: NodeId, round: Round, reply: Reply) -> Option<Vote> {
         hook!(config.mutants, vote_in(reply));
         let Reply::Vote(vote) = reply else { return None };
         // A confirm counts only in the epoch of the node's own grant. In another epoch the key may be a
@@ -143,7 +143,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         config.quorum.is_blocked_by(self.refused.len() + fewest_outside.unwrap_or(0))
     }
 
-    fn votes(&self) -> impl Iterator<Item = Stand> {
+    fn votes(&self) -> impl Iterator<Item = Vote> {
         self.latest_votes.iter().flatten().copied()
     }
 

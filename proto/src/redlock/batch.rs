@@ -24,7 +24,7 @@
 
 use super::{Operation, Reply};
 use crate::node::lua::Script;
-use crate::{Stand, Ttl};
+use crate::{Ttl, Vote};
 
 /// The largest number of members that a client sends in one call.
 pub const MAX_MEMBERS: usize = 32;
@@ -97,7 +97,7 @@ pub fn required_epoch<'a, W: AsRef<[u8]>>(script: Script, keys: &[W], argv: &'a 
 /// The reply of a member that the batch's reply does not list. `None` if the operation cannot be a member.
 pub const fn usual(operation: Operation, epoch: u64) -> Option<Reply> {
     match operation {
-        Operation::Acquire { hint, .. } => Some(Reply::Vote(Stand { number: hint, epoch })),
+        Operation::Acquire { hint, .. } => Some(Reply::Vote(Vote { counter: hint, epoch })),
         Operation::Renew { ttl, .. } if ttl.as_millis() > Ttl::MIN.as_millis() => {
             Some(Reply::Held { remaining_ttl: ttl.as_millis(), epoch: Some(epoch) })
         }
@@ -132,7 +132,7 @@ mod tests {
             assert_eq!(apply(&mut node, operation, Mutants::NONE).ok(), usual(operation, 3));
             assert!(members(script, keys, &argv[1..]).is_none() && members(script, &[], argv).is_none());
         }
-        assert_eq!(node.state.number, 6);
+        assert_eq!(node.state.counter, 6);
     }
 
     #[test]

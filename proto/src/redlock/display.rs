@@ -7,7 +7,7 @@
 use core::fmt;
 
 use super::{Input, Operation, Output, Reply};
-use crate::values::Stand;
+use crate::values::Vote;
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,7 +31,7 @@ impl fmt::Display for Operation {
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Vote(Stand::CLASSIC) => f.write_str("vote"),
+            Self::Vote(Vote::CLASSIC) => f.write_str("vote"),
             Self::Vote(vote) => write!(f, "vote {vote}"),
             Self::Held { remaining_ttl, epoch } => {
                 write!(f, "held {remaining_ttl}ms")?;

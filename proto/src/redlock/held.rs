@@ -17,12 +17,12 @@ use crate::values::symmetry::ByNode;
 use crate::values::tally::NodeId;
 use crate::values::time::Timestamp;
 use crate::values::validity::Ttl;
-use crate::values::{FencingToken, Stand};
+use crate::values::{FencingToken, Vote};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct HeldPhase<const MAX: usize> {
     /// The token, and the epoch in which it was won.
-    vote: Stand,
+    vote: Vote,
     mode: Mode,
     valid_until: Timestamp,
     /// The end of the maximum hold.
@@ -39,7 +39,7 @@ pub(super) struct HeldPhase<const MAX: usize> {
 }
 
 impl<const MAX: usize> HeldPhase<MAX> {
-    pub(super) fn new(keys: &KeyTracker, config: &Config, vote: Stand, until: Timestamp) -> Self {
+    pub(super) fn new(keys: &KeyTracker, config: &Config, vote: Vote, until: Timestamp) -> Self {
         let hold_deadline = config.extend.map(|auto| keys.start + auto.max_hold);
         let (mode, ttl, next_extension_at) = (config.mode, config.ttl, config.next_extension(keys.start));
         Self {
@@ -56,7 +56,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
     }
 
     pub(super) fn token(&self) -> Option<FencingToken> {
-        (self.mode == Mode::Fenced).then_some(FencingToken::from_wire(self.vote.number))
+        (self.mode == Mode::Fenced).then_some(FencingToken::from_wire(self.vote.counter))
     }
 
     pub(super) fn valid_until(&self) -> Timestamp {

@@ -9,7 +9,7 @@ use crate::values::symmetry::ByNode;
 use crate::values::tally::{NodeId, NodeSet};
 use crate::values::time::Timestamp;
 use crate::values::validity::Ttl;
-use crate::values::{Ending, Owner, Stand, Tombstone};
+use crate::values::{Ending, Owner, Tombstone, Vote};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct KeyTracker {
@@ -86,7 +86,7 @@ impl KeyTracker {
             let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < vote.epoch;
             self.epoch = self.epoch.filter(is_fixed).or(Some(vote.epoch));
         }
-        if let Reply::Vote(Stand { number: counter, .. }) | Reply::Taken { counter } = reply
+        if let Reply::Vote(Vote { counter, .. }) | Reply::Taken { counter } = reply
             && (is_grant || round == Round::Confirm)
         {
             self.max_counter = self.max_counter.max(counter);

@@ -265,7 +265,7 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     /// The largest counter that any node has returned, or 0. The next attempt's hint is one more.
-    pub fn best(&self) -> u64 {
+    pub fn max_counter(&self) -> u64 {
         self.keys.max_counter
     }
 
@@ -302,7 +302,7 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     /// Nodes that have reported having this owner's key, now or earlier.
-    pub fn signed(&self) -> NodeSet {
+    pub fn nodes_that_had_key(&self) -> NodeSet {
         self.keys.had_key
     }
 

@@ -1,7 +1,7 @@
 //! What a session asks of a node, and what the node replies.
 
 use crate::values::validity::Ttl;
-use crate::values::{Owner, Stand, Tombstone};
+use crate::values::{Owner, Tombstone, Vote};
 
 /// One atomic step on one lock at one node. [`node::apply`](crate::node::apply) is its specification.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -65,7 +65,7 @@ pub enum Operation {
     },
     /// Classic mode: set the key if it is absent.
     ///
-    /// Returns `Taken`, or the vote [`Stand::CLASSIC`].
+    /// Returns `Taken`, or the vote [`Vote::CLASSIC`].
     AcquireClassic {
         /// The owner value to store in the lock key.
         owner: Owner,
@@ -112,7 +112,7 @@ impl Operation {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Reply {
     /// The owner has the key, and the node votes for this counter.
-    Vote(Stand),
+    Vote(Vote),
     /// The owner has the key, for this long.
     Held {
         /// The key's remaining TTL in milliseconds.

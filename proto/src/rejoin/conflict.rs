@@ -29,7 +29,7 @@ impl Owners {
             entry.owner == Owner::CONFLICT
                 && other.owner != Owner::CONFLICT
                 && other.kind == entry.kind
-                && other.life > 0
+                && other.remaining_ttl > 0
         };
         Self::new(entries[..at].iter().rev().take_while(is_listed).map(|other| other.owner))
             .unwrap_or_else(|| entry.owner.into())
@@ -52,7 +52,7 @@ impl Owners {
         listed.chain([value]).map(move |owner| Entry {
             kind: Kind::Lease(name.to_owned()),
             owner,
-            life: remaining_ttl,
+            remaining_ttl,
         })
     }
 

@@ -3,7 +3,7 @@
 //! The remaining counters may come from old dumps, so starting above them can repeat a token. The floor is
 //! therefore also above the clocks in microseconds, and above the largest token that the client has seen.
 
-use crate::values::{HIGH_LEAD, MAX_NUMBER, Record};
+use crate::values::{HIGH_LEAD, MAX_COUNTER, Record};
 
 /// If the counters are ahead of the clocks, a bootstrap skips up to this many tokens, to cover those that
 /// were issued after an old dump.
@@ -22,7 +22,7 @@ pub(crate) struct Floor {
 impl Floor {
     pub(crate) fn observe(&mut self, clock: u64, token: u64) {
         // A clock that is centuries ahead must not exhaust the tokens.
-        if clock < MAX_NUMBER {
+        if clock < MAX_COUNTER {
             self.clock = self.clock.max(clock);
         }
         self.token = self.token.max(token);

@@ -24,7 +24,7 @@ use core::hash::{Hash, Hasher};
 use super::plan::{JoinOutcome, Plan, Start, Step};
 use crate::mutant::hook;
 use crate::values::tally::MAX_NODES;
-use crate::values::{MAX_NUMBER, Record, Terms};
+use crate::values::{MAX_COUNTER, Record, Terms};
 use crate::{ByNode, NodeId, NodeSet, Quorum, Request};
 
 /// One join, on up to `MAX` nodes. It never waits.
@@ -111,7 +111,7 @@ impl<const MAX: usize> Join<MAX> {
             Phase::Raising => Request::Raise { from, epoch },
             Phase::Admitting => Request::Admit { epoch, floor: self.floor(), terms: self.cluster_settings() },
             Phase::Probing | Phase::ProbingAgain | Phase::Done => {
-                Request::Greet { longest: self.plan.longest }
+                Request::Handshake { longest: self.plan.longest }
             }
         }
     }
@@ -212,7 +212,7 @@ impl<const MAX: usize> Join<MAX> {
             return self.ask(Phase::Probing, self.quorum.all());
         }
         match self.phase {
-            _ if is_lost => self.done(JoinOutcome::NumbersLost { known }),
+            _ if is_lost => self.done(JoinOutcome::CountersLost { known }),
             _ if voters.is_empty() => self.claim(self.quorum.all()),
             Phase::Probing => self.ask(Phase::Revoking, voters),
             _ => self.done(JoinOutcome::Stopped { at: voters }),
@@ -298,7 +298,7 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn admit(&mut self) -> Step {
-        if self.floor() >= MAX_NUMBER {
+        if self.floor() >= MAX_COUNTER {
             return self.done(JoinOutcome::Exhausted);
         }
         self.ask(Phase::Admitting, self.claimed)

@@ -84,7 +84,7 @@ pub struct Entry {
     /// The owner. [`Owner::CONFLICT`] stands for several [owners](super::Owners).
     pub owner: Owner,
     /// Its remaining TTL in milliseconds, rounded up.
-    pub life: u64,
+    pub remaining_ttl: u64,
 }
 
 /// The kind of an [`Entry`].

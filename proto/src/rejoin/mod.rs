@@ -360,7 +360,7 @@ impl<const MAX: usize> Rejoin<MAX> {
         }
         let copies_early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied_quarantine.is_none();
         let (epoch, sources_and_targets, quarantine) = match join.request(NodeId::new(0)) {
-            Request::Greet { .. } => return Some(self.probe(now, nodes)),
+            Request::Handshake { .. } => return Some(self.probe(now, nodes)),
             Request::Admit { epoch, terms, .. } if join.is_bootstrap() => {
                 (epoch, (nodes, nodes), self.survey.settings.quarantine(terms.longest))
             }

@@ -46,7 +46,7 @@ impl Node {
 
     /// Executes a command. A page has at most `page` entries.
     pub fn execute(&mut self, command: &Command, page: usize, mutants: Mutants) -> Response {
-        let handshake = Request::Greet { longest: Ttl::MIN };
+        let handshake = Request::Handshake { longest: Ttl::MIN };
         let Ok(before) = join(&mut self.state, handshake, mutants) else {
             return Response::Failed;
         };
@@ -91,11 +91,11 @@ impl Node {
         let tombstones = self.tombstones.iter().map(|(&owner, &(ending, remaining_ttl))| {
             (
                 format!("{}{owner}", crate::node::lua::TOMBSTONE_PREFIX),
-                Entry { kind: Kind::Tombstone(ending), owner, life: remaining_ttl },
+                Entry { kind: Kind::Tombstone(ending), owner, remaining_ttl },
             )
         });
         let lease = |(owner, remaining_ttl)| {
-            (NAME.to_owned(), Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: remaining_ttl })
+            (NAME.to_owned(), Entry { kind: Kind::Lease(NAME.to_owned()), owner, remaining_ttl })
         };
         let index = tombstones.chain(self.state.lock.map(lease));
         let listed = index.filter(|(name, _)| after.is_none_or(|after| name.as_str() > after)).take(page);
@@ -103,7 +103,7 @@ impl Node {
         Page { next: names.pop().filter(|_| entries.len() == page), entries, quarantine: self.quarantine }
     }
 
-    fn write(&mut self, &Entry { ref kind, owner, life: remaining_ttl }: &Entry) {
+    fn write(&mut self, &Entry { ref kind, owner, remaining_ttl }: &Entry) {
         match *kind {
             Kind::Tombstone(ending) => self.end(owner, ending, remaining_ttl),
             Kind::Lease(_) => {
@@ -115,7 +115,7 @@ impl Node {
 }
 
 impl Entries for Node {
-    fn life(&self) -> u64 {
+    fn remaining_ttl(&self) -> u64 {
         self.state.lock.map_or(0, |(_, remaining_ttl)| remaining_ttl)
     }
 
@@ -153,10 +153,10 @@ impl Store for Node {
         fn record(&)() -> Result<Record, Obstacle>;
         fn set_record(&mut)(record: Record);
         fn replace_record(&mut)(record: Record, floor: u64);
-        fn is_of_another_life(&)() -> bool;
-        fn sign_life(&mut)();
-        fn number(&)() -> u64;
-        fn set_number(&mut)(number: u64);
+        fn is_of_another_incarnation(&)() -> bool;
+        fn record_incarnation(&mut)();
+        fn counter(&)() -> u64;
+        fn set_counter(&mut)(counter: u64);
         fn is_locked(&)() -> bool;
         fn lock_obstacle(&)() -> Result<(), Obstacle>;
         fn is_signed_by(&)(owner: Owner) -> Result<bool, Obstacle>;

@@ -82,7 +82,7 @@ pub enum JoinOutcome {
     },
     /// Too few nodes have kept their token counters, and this client's settings forbid a bootstrap
     /// in that case.
-    NumbersLost {
+    CountersLost {
         /// The nodes that have kept their counters.
         known: NodeSet,
     },
@@ -115,7 +115,7 @@ impl JoinOutcome {
     pub const fn is_permanent(self) -> bool {
         matches!(
             self,
-            Self::NumbersLost { .. } | Self::OtherSize { .. } | Self::OtherCluster { .. } | Self::Exhausted
+            Self::CountersLost { .. } | Self::OtherSize { .. } | Self::OtherCluster { .. } | Self::Exhausted
         )
     }
 }

@@ -77,8 +77,7 @@ impl Server {
                 }
             }
             (_, Response::Page(page)) => {
-                if let Some(Entry { owner, life: remaining_ttl, .. }) =
-                    page.entries.pop_if(|entry| is_lease(entry))
+                if let Some(Entry { owner, remaining_ttl, .. }) = page.entries.pop_if(|entry| is_lease(entry))
                 {
                     page.entries.extend(self.conflict.entries(NAME, owner, remaining_ttl));
                 }

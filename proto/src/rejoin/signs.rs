@@ -1,7 +1,7 @@
 //! Noticing from ordinary replies that a rejoin is needed.
 
 use crate::redlock::Reply;
-use crate::{NodeId, NodeSet, Quorum, Stand};
+use crate::{NodeId, NodeSet, Quorum, Vote};
 
 /// Whether the replies to one round show that nodes must rejoin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,7 +22,7 @@ impl Signs {
                 self.saw_non_voting = true;
                 true
             }
-            Reply::Vote(Stand { epoch, .. })
+            Reply::Vote(Vote { epoch, .. })
             | Reply::Held { epoch: Some(epoch), .. }
             | Reply::Ended { epoch: Some(epoch), .. } => {
                 self.non_voting.remove(node);
@@ -58,7 +58,7 @@ mod tests {
                 replies.iter().enumerate().map(|(node, reply)| signs.observe(NodeId::new(node), *reply));
             (needs_rejoin.collect::<Vec<_>>().contains(&true), signs.forbid_a_win(Quorum::of(3)))
         };
-        let mine = |epoch| Reply::Vote(Stand { number: 1, epoch });
+        let mine = |epoch| Reply::Vote(Vote { counter: 1, epoch });
         assert_eq!(signs(&[mine(1), mine(1), Reply::Taken { counter: 1 }]), (false, false));
         assert_eq!(signs(&[mine(1), mine(1), Reply::NoVote]), (true, false));
         assert_eq!(signs(&[mine(1), Reply::NoVote, Reply::NoVote]), (true, true));

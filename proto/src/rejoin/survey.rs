@@ -246,7 +246,7 @@ impl Survey {
     fn outcome_without_changes(&self) -> Option<JoinOutcome> {
         let (mut join, mut step): (Join, _) = (self.join(), Step::Ask(self.settings.quorum.all()));
         while let Step::Ask(nodes) = step
-            && matches!(join.request(NodeId::new(0)), Request::Greet { .. })
+            && matches!(join.request(NodeId::new(0)), Request::Handshake { .. })
         {
             for node in nodes.iter() {
                 step = join.handle(node, self.reply(node)).unwrap_or(step);

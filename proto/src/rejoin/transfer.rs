@@ -144,7 +144,7 @@ impl Transfer {
                 if self.stage == Stage::FirstRead && self.sources.contains(node) && counts {
                     self.quarantine = self.quarantine.max(page.quarantine);
                 }
-                for (at, &Entry { ref kind, owner, life: remaining_ttl }) in page.entries.iter().enumerate() {
+                for (at, &Entry { ref kind, owner, remaining_ttl }) in page.entries.iter().enumerate() {
                     match *kind {
                         Kind::Lease(ref name) => {
                             found.insert(name.clone(), (Owners::of(&page.entries, at), remaining_ttl));
@@ -220,7 +220,7 @@ impl Transfer {
                     None => entries.push(Entry {
                         kind: Kind::Lease(name.clone()),
                         owner: owners.value(),
-                        life: 0,
+                        remaining_ttl: 0,
                     }),
                     Some(need) if owners.exceeds(&need.0) && !is_first => {
                         copy(&mut entries, name, need);
@@ -234,7 +234,7 @@ impl Transfer {
                 let tombstone = |(&owner, &(remaining_ttl, ending))| Entry {
                     kind: Kind::Tombstone(ending),
                     owner,
-                    life: remaining_ttl,
+                    remaining_ttl,
                 };
                 entries.extend(self.tombstones.iter().map(tombstone));
             }

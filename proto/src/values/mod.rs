@@ -11,5 +11,5 @@ pub mod validity;
 
 pub use owner::{Owner, ParseOwnerError};
 pub use record::{HIGH_LEAD, Record, Request, Terms};
-pub use token::{FencingToken, MAX_HINT_LEAD, MAX_NUMBER, Stand};
+pub use token::{FencingToken, MAX_COUNTER, MAX_HINT_LEAD, Vote};
 pub use tombstone::{Ending, TOMBSTONE_MARGIN, Tombstone};

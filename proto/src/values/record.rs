@@ -37,9 +37,9 @@ pub struct Terms {
 /// A request about a lock is an [`Operation`](crate::redlock::Operation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Request {
-    /// The handshake, which is the first request on every connection and returns the node record. If another
+    /// The first request on every connection, which returns the node record. If another
     /// incarnation of the server wrote that record, its epoch and claim are cleared first.
-    Greet {
+    Handshake {
         /// The longest TTL that the client uses.
         longest: Ttl,
     },

@@ -55,24 +55,24 @@ impl<'de> serde_core::Deserialize<'de> for FencingToken {
 }
 
 /// The largest counter. Lua computes in doubles, which are exact up to this value.
-pub const MAX_NUMBER: u64 = (1 << 53) - 1;
+pub const MAX_COUNTER: u64 = (1 << 53) - 1;
 
 /// A hint that exceeds a node's counter by more than this is ignored, so that one wrong hint cannot exhaust
 /// the tokens.
 pub const MAX_HINT_LEAD: u64 = 1 << 32;
 
-/// A vote: the counter and the epoch that a node returns to the key's owner.
+/// The counter and the epoch that a node returns to the key's owner.
 ///
 /// A counter becomes the token when a quorum has returned equal votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Stand {
+pub struct Vote {
     /// The node's counter for the lock.
-    pub number: u64,
+    pub counter: u64,
     /// The node's epoch. Votes of different epochs never combine.
     pub epoch: u64,
 }
 
-impl Stand {
+impl Vote {
     /// The vote of classic mode, which has no counter. All are equal, so any quorum of grants wins.
-    pub const CLASSIC: Self = Self { number: 0, epoch: 0 };
+    pub const CLASSIC: Self = Self { counter: 0, epoch: 0 };
 }

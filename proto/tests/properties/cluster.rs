@@ -335,7 +335,7 @@ impl World {
     fn apply_outputs(&mut self, session: usize, outputs: Vec<Output>) {
         let client = self.sessions[session].client;
         self.max_counters[client] =
-            self.max_counters[client].max(self.sessions[session].monitor.session.best());
+            self.max_counters[client].max(self.sessions[session].monitor.session.max_counter());
         for output in outputs {
             match output {
                 Output::Send { to, round, operation } => {

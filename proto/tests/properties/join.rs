@@ -157,7 +157,7 @@ proptest! {
             runners[run].step(&mut nodes, pick, lost);
         }
         for runner in &runners {
-            prop_assert!(!matches!(runner.pump.step, Step::Done(JoinOutcome::NumbersLost { .. })), "{:?}", nodes);
+            prop_assert!(!matches!(runner.pump.step, Step::Done(JoinOutcome::CountersLost { .. })), "{:?}", nodes);
         }
         let outcome = run_alone(&mut nodes, 20, start);
         prop_assert!(outcome.is_settled(), "{} at {:?}", outcome, nodes);
@@ -171,7 +171,7 @@ proptest! {
         let known = before.iter().filter(|node| !is_non_voting(node)).filter_map(|node| node.record.high).max();
         if let JoinOutcome::Joined { floor, .. } | JoinOutcome::Started { floor } = run_alone(&mut nodes, 20, Start::Always) {
             for (_, Node { state: node, .. }) in before.iter().zip(&nodes).filter(|(before, _)| is_non_voting(before)) {
-                prop_assert!(node.number == floor && known.is_none_or(|known| floor > known), "{}", node);
+                prop_assert!(node.counter == floor && known.is_none_or(|known| floor > known), "{}", node);
             }
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proto::redlock::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Mode, Reply};
-use redfence_proto::{FencingToken, NodeId, Round, Stand, Timestamp, Ttl};
+use redfence_proto::{FencingToken, NodeId, Round, Timestamp, Ttl, Vote};
 
 pub(crate) struct NaiveSession<'a> {
     pub config: &'a Config,
@@ -25,7 +25,7 @@ pub(crate) struct Summary {
 }
 
 enum AttemptOutcome {
-    Won(Stand),
+    Won(Vote),
     Failed(AcquireFailure),
 }
 
@@ -40,7 +40,7 @@ impl NaiveSession<'_> {
             }
             Some((k, AttemptOutcome::Won(vote))) => {
                 let token =
-                    (self.config.mode == Mode::Fenced).then_some(FencingToken::from_wire(vote.number));
+                    (self.config.mode == Mode::Fenced).then_some(FencingToken::from_wire(vote.counter));
                 let valid_until = self.validity_end(self.start, self.config.ttl);
                 let events = vec![Event::Acquired { token, valid_until }];
                 let (more, held) = self.held_events(k + 1, valid_until);
@@ -96,14 +96,14 @@ impl NaiveSession<'_> {
         latest_replies.into_iter().filter(|(node, _)| self.is_node(*node)).map(|(_, latest)| latest).collect()
     }
 
-    fn latest_votes(&self, k: usize) -> Vec<Stand> {
+    fn latest_votes(&self, k: usize) -> Vec<Vote> {
         let vote = |latest: Reply| if let Reply::Vote(vote) = latest { Some(vote) } else { None };
         self.latest_replies(k).into_iter().filter_map(vote).collect()
     }
 
-    fn agreed(&self, k: usize) -> Option<Stand> {
+    fn agreed(&self, k: usize) -> Option<Vote> {
         let latest_votes = self.latest_votes(k);
-        let votes = |vote: Stand| latest_votes.iter().filter(|other| **other == vote).count();
+        let votes = |vote: Vote| latest_votes.iter().filter(|other| **other == vote).count();
         latest_votes.iter().copied().find(|vote| votes(*vote) >= self.needed())
     }
 
@@ -162,7 +162,7 @@ impl NaiveSession<'_> {
         let mut sent = Vec::new();
         for k in (0..end).filter(|&k| self.can_decide(k)) {
             let latest_votes = self.latest_votes(k);
-            let largest = latest_votes.iter().map(|vote| vote.number).max().unwrap_or(0);
+            let largest = latest_votes.iter().map(|vote| vote.counter).max().unwrap_or(0);
             if latest_votes.len() >= self.needed()
                 && sent.iter().all(|&before| before < largest)
                 && largest > 0

@@ -31,7 +31,7 @@ prop_compose! {
     fn nodes()(
         epoch in prop::option::weighted(0.8, 1u64..4),
         joining in prop::option::weighted(0.2, 1u64..4),
-        number in 0u64..6,
+        counter in 0u64..6,
         above in 0u64..4,
         terms in terms(),
         lock in prop::option::of((prop_oneof![9 => owners(), 1 => Just(FOREIGN)], 1u64..9)),
@@ -42,34 +42,34 @@ prop_compose! {
             return NodeState { lock, ..NodeState::default() };
         }
         // Other slots may be ahead.
-        let record = Record { epoch, joining, high: Some(number + above), terms: Some(terms) };
-        NodeState { record, number, lock, restarted }
+        let record = Record { epoch, joining, high: Some(counter + above), terms: Some(terms) };
+        NodeState { record, counter, lock, restarted }
     }
 }
 
 /// The operations that do not write tombstones.
 fn plain_operations() -> impl Strategy<Value = Operation> {
-    let number = 0u64..9;
+    let counter = 0u64..9;
     prop_oneof![
-        6 => (owners(), ttls(), number.clone())
+        6 => (owners(), ttls(), counter.clone())
             .prop_map(|(owner, ttl, hint)| Operation::Acquire { owner, ttl, hint }),
         1 => (owners(), ttls()).prop_map(|(owner, ttl)| Operation::AcquireClassic { owner, ttl }),
-        4 => (owners(), number).prop_map(|(owner, counter)| Operation::Confirm { owner, counter }),
+        4 => (owners(), counter).prop_map(|(owner, counter)| Operation::Confirm { owner, counter }),
         4 => (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Extend { owner, ttl }),
         4 => owners().prop_map(|owner| Operation::Release { owner }),
     ]
 }
 
 fn join_steps() -> impl Strategy<Value = Request> {
-    let number = 0u64..9;
+    let counter = 0u64..9;
     let epoch = 1u64..4;
     prop_oneof![
-        2 => ttls().prop_map(|longest| Request::Greet { longest }),
+        2 => ttls().prop_map(|longest| Request::Handshake { longest }),
         1 => epoch.clone().prop_map(|epoch| Request::Claim { epoch }),
         1 => epoch.clone().prop_map(|epoch| Request::Begin { epoch }),
         1 => (epoch.clone(), epoch.clone()).prop_map(|(from, epoch)| Request::Raise { from, epoch }),
         1 => epoch.clone().prop_map(|from| Request::Forget { from }),
-        1 => (epoch, number, terms())
+        1 => (epoch, counter, terms())
             .prop_map(|(epoch, floor, terms)| Request::Admit { epoch, floor, terms }),
     ]
 }
@@ -155,14 +155,14 @@ proptest! {
         let mut granted_ttl = 0;
         match (operation, reply) {
             (Operation::Acquire { ttl, hint, .. }, Reply::Vote(vote)) => {
-                prop_assert_eq!((Some(vote.epoch), vote.number), (before.record.epoch, after.number));
-                prop_assert!(vote.number > before.number && vote.number >= hint, "{}", vote.number);
+                prop_assert_eq!((Some(vote.epoch), vote.counter), (before.record.epoch, after.counter));
+                prop_assert!(vote.counter > before.counter && vote.counter >= hint, "{}", vote.counter);
                 prop_assert_eq!((left(&before), left(&after)), (0, ttl.as_millis()));
                 granted_ttl = ttl.as_millis();
             }
             (Operation::Confirm { owner: by, counter }, Reply::Vote(vote)) => {
-                prop_assert_eq!((Some(vote.epoch), vote.number), (before.record.epoch, after.number));
-                prop_assert!(vote.number >= counter && owner(&before) == Some(by));
+                prop_assert_eq!((Some(vote.epoch), vote.counter), (before.record.epoch, after.counter));
+                prop_assert!(vote.counter >= counter && owner(&before) == Some(by));
             }
             (Operation::Extend { owner: by, ttl }, Reply::Extended) => {
                 prop_assert_eq!((owner(&before), left(&after)), (Some(by), left(&before).max(ttl.as_millis())));
@@ -187,7 +187,7 @@ proptest! {
         let may_admit = matches!(request, Request::Admit { epoch, .. } if before.record.joining == Some(epoch));
         prop_assert!(may_admit || !admitted);
         if !admitted {
-            let reported_ttl = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
+            let reported_ttl = if let Request::Handshake { longest } = request { longest.as_millis() } else { 0 };
             assert_counters_kept(&before, &after, reported_ttl);
         }
         // The handshake and every step of a join detect a new incarnation.
@@ -200,8 +200,8 @@ proptest! {
 
 /// Asserts that no counter has fallen, and that the node has recorded `ttl` if that is the longest so far.
 fn assert_counters_kept(before: &NodeState, after: &NodeState, ttl: u64) {
-    assert!(after.number >= before.number && after.record.high >= before.record.high);
-    assert!(after.record.high.is_none_or(|high| high >= after.number), "{after}");
+    assert!(after.counter >= before.counter && after.record.high >= before.record.high);
+    assert!(after.record.high.is_none_or(|high| high >= after.counter), "{after}");
     let longest = |node: &NodeState| node.record.terms.map(|terms| terms.longest);
     assert_eq!(longest(after), longest(before).map(|known| known.max(ttl)));
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{
-    AcquireFailure, Campaign, Config, Enqueued, Event, ExtendFailure, Fault, Input, Liveness, Output,
-    WaitMode,
+    AcquireFailure, Config, Enqueued, Event, ExtendFailure, Fault, Input, Liveness, Output,
+    QueuedAcquisition, WaitMode,
 };
 use redfence_proto::redlock::{AutoExtend, LostReason};
 use redfence_proto::wait::retry::Backoff;
@@ -25,7 +25,7 @@ enum Action {
 /// A queued acquisition, with the history of its inputs and outputs.
 struct Monitor {
     config: Config,
-    machine: Campaign,
+    machine: QueuedAcquisition,
     granted: Option<Duration>,
     /// When each keep-alive was sent, and which of them the service has confirmed.
     sent_times: Vec<Timestamp>,
@@ -37,7 +37,7 @@ struct Monitor {
 impl Monitor {
     fn start(config: Config) -> Self {
         let mut outputs = Vec::new();
-        let machine = Campaign::new(&config, START, &mut outputs);
+        let machine = QueuedAcquisition::new(&config, START, &mut outputs);
         assert_eq!(outputs, [Output::Enter(config.wait)]);
         let (sent_times, confirmed, inputs) = (vec![START], BTreeSet::new(), Vec::new());
         Self { config, machine, granted: None, sent_times, confirmed, inputs, outputs }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redfence_proto::redlock::{Config, Event, Input, Mode, Operation, Output, Reply, Session};
-use redfence_proto::{FencingToken, NodeId, NodeSet, Owner, Round, Stand, Timestamp, Ttl};
+use redfence_proto::{FencingToken, NodeId, NodeSet, Owner, Round, Timestamp, Ttl, Vote};
 
 use super::naive::in_one_epoch;
 
@@ -192,10 +192,10 @@ impl Monitor {
         let held = self.events().iter().any(|event| matches!(event, Event::Acquired { .. }));
         match (round, operation) {
             (Round::Release, Operation::Release { .. } | Operation::End { .. }) => {}
-            (Round::Confirm, Operation::Confirm { counter: number, .. }) => {
+            (Round::Confirm, Operation::Confirm { counter, .. }) => {
                 assert!(!releasing && !held, "a confirm after the verdict");
-                let has_counter = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { reply: Reply::Vote(vote), .. } if vote.number == number);
-                assert!(self.inputs.iter().any(has_counter), "no node has told {number}");
+                let has_counter = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { reply: Reply::Vote(vote), .. } if vote.counter == counter);
+                assert!(self.inputs.iter().any(has_counter), "no node has told {counter}");
             }
             (Round::Extend(_), Operation::Renew { .. } | Operation::Extend { .. }) => {
                 assert!(!releasing && held, "an extension of what is not held");
@@ -214,7 +214,7 @@ impl Monitor {
         assert_eq!(self.config.mode, Mode::Fenced);
         assert!(self.session.held().is_some(), "{round} of a lost lease");
         if number == 0 {
-            assert!(to.intersection(self.session.signed()).is_empty(), "{to} granted the key");
+            assert!(to.intersection(self.session.nodes_that_had_key()).is_empty(), "{to} granted the key");
             assert!(
                 now + ttl.as_duration()
                     <= self.start + self.config.ttl.as_duration() + Ttl::MIN.as_duration()
@@ -241,16 +241,16 @@ impl Monitor {
         assert!(valid_until <= self.latest_end(self.start, self.config.ttl));
         assert_eq!(token.is_some(), self.config.mode == Mode::Fenced);
         // A quorum of the nodes' latest votes must be equal, and their counter must be the token.
-        let mut latest_replies: [Option<Stand>; 16] = [None; 16];
+        let mut latest_replies: [Option<Vote>; 16] = [None; 16];
         for (_, input) in &self.inputs {
             if let Input::Reply { node, round: Round::Grant | Round::Confirm, reply } = *input {
                 latest_replies[node.index()] = if let Reply::Vote(vote) = reply { Some(vote) } else { None };
             }
         }
         let latest_replies = &latest_replies[..self.config.quorum.nodes()];
-        let agree = |vote: &Stand| latest_replies.iter().flatten().filter(|latest| *latest == vote).count();
-        let wins = |vote: &&Stand| {
-            agree(vote) > latest_replies.len() / 2 && token.is_none_or(|token| token == vote.number)
+        let agree = |vote: &Vote| latest_replies.iter().flatten().filter(|latest| *latest == vote).count();
+        let wins = |vote: &&Vote| {
+            agree(vote) > latest_replies.len() / 2 && token.is_none_or(|token| token == vote.counter)
         };
         assert!(
             latest_replies.iter().flatten().any(|vote| wins(&vote)),

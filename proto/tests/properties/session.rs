@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use redfence_proto::mutant::Mutants;
 use redfence_proto::redlock::{AutoExtend, Config, Event, Input, Mode, Operation, Output, Reply};
 use redfence_proto::wait::retry::Backoff;
-use redfence_proto::{Drift, NodeId, Owner, Quorum, Round, Stand, Timestamp, Ttl};
+use redfence_proto::{Drift, NodeId, Owner, Quorum, Round, Timestamp, Ttl, Vote};
 
 use super::naive::{NaiveSession, Summary};
 use super::rules::Monitor;
@@ -51,8 +51,8 @@ prop_compose! {
 fn grants() -> impl Strategy<Value = Reply> {
     let vote = (prop_oneof![4 => Just(1u64), 1 => 2u64..4], prop_oneof![9 => Just(1u64), 1 => Just(2u64)]);
     prop_oneof![
-        8 => vote.prop_map(|(number, epoch)| Reply::Vote(Stand { number, epoch })),
-        1 => (0u64..4).prop_map(|number| Reply::Taken { counter: number }),
+        8 => vote.prop_map(|(counter, epoch)| Reply::Vote(Vote { counter, epoch })),
+        1 => (0u64..4).prop_map(|counter| Reply::Taken { counter }),
         1 => prop_oneof![3 => failures(), 1 => Just(Reply::Tombstone)],
     ]
 }
@@ -116,7 +116,7 @@ fn adapt_to_mode(config: &Config, input: Input) -> Input {
             let reply = match round {
                 Round::Extend(_) => Reply::Extended,
                 Round::Release => Reply::Released,
-                _ => Reply::Vote(Stand::CLASSIC),
+                _ => Reply::Vote(Vote::CLASSIC),
             };
             Input::Reply { node, round, reply }
         }
@@ -144,7 +144,7 @@ proptest! {
         let naive = NaiveSession { config: &config, start: monitor.start, inputs: &monitor.inputs };
         let is_compared = |event: &Event| !matches!(event, Event::Released(_));
         let confirm = |(_, output): &(Timestamp, Output)| match *output {
-            Output::Send { operation: Operation::Confirm { counter: number, .. }, .. } => Some(number),
+            Output::Send { operation: Operation::Confirm { counter, .. }, .. } => Some(counter),
             _ => None,
         };
         let summary = Summary {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redfence_proto::mutant::Mutants;
-use redfence_proto::queue::{Campaign, Config, Enqueued, Fault, Input, Liveness, Output, WaitMode};
+use redfence_proto::queue::{Config, Enqueued, Fault, Input, Liveness, Output, QueuedAcquisition, WaitMode};
 use redfence_proto::redlock::AutoExtend;
 use redfence_proto::wait::retry::Backoff;
 use redfence_proto::{FencingToken, Timestamp};
@@ -14,7 +14,7 @@ use crate::world::{Lines, Options, parse, parse_duration};
 #[derive(Default)]
 pub(crate) struct QueueWorld {
     now: Timestamp,
-    machine: Option<(Config, Campaign)>,
+    machine: Option<(Config, QueuedAcquisition)>,
 }
 
 impl QueueWorld {
@@ -82,7 +82,7 @@ impl QueueWorld {
         };
         options.end()?;
         let mut outputs = Vec::new();
-        self.machine = Some((config, Campaign::new(&config, self.now, &mut outputs)));
+        self.machine = Some((config, QueuedAcquisition::new(&config, self.now, &mut outputs)));
         Ok(outputs.iter().map(Output::to_string).collect())
     }
 

@@ -10,7 +10,7 @@ use redfence_proto::redlock::{AutoExtend, Config, Input, Mode, Operation, Output
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Settings, Step};
 use redfence_proto::values::tally::MAX_NODES;
-use redfence_proto::values::{Ending, Stand, Terms};
+use redfence_proto::values::{Ending, Terms, Vote};
 use redfence_proto::wait::retry::Backoff;
 use redfence_proto::{Drift, NodeId, Owner, Quorum, Request, Round, Timestamp, Ttl};
 
@@ -106,7 +106,7 @@ impl World {
             ("wipe", [node]) => self.at_node(node, |node| *node = Node::default()),
             ("restart", [node]) => self.at_node(node, |Node { state, .. }| {
                 (state.restarted, state.lock) = (true, None);
-                let _ = join(state, Request::Greet { longest: Ttl::MIN }, Mutants::NONE);
+                let _ = join(state, Request::Handshake { longest: Ttl::MIN }, Mutants::NONE);
             }),
             ("rejoin", [epoch]) => self.rejoin(parse(epoch)?),
             ("admit", [node, options @ ..]) => self.admit(node, options),
@@ -119,7 +119,7 @@ impl World {
     fn make_nodes(&mut self, counters: &[&str]) -> Lines {
         let node = |word: &&str| match *word {
             "empty" => Ok(NodeState::default()),
-            number => parse(number).map(|floor| NodeState::member(1, floor)),
+            counter => parse(counter).map(|floor| NodeState::member(1, floor)),
         };
         self.nodes = counters.iter().map(node).map(|state| state.map(Node::new)).collect::<Result<_, _>>()?;
         Ok(Vec::new())
@@ -376,10 +376,10 @@ fn parse_reply(words: &[&str]) -> Result<(Round, Reply), String> {
     };
     let millis = |word: &str| parse(word.trim_end_matches("ms"));
     let reply = match reply {
-        ["vote"] => Reply::Vote(Stand::CLASSIC),
+        ["vote"] => Reply::Vote(Vote::CLASSIC),
         ["vote", vote] => {
-            let (number, epoch) = vote.split_once('/').ok_or_else(|| format!("`{vote}` is no vote"))?;
-            Reply::Vote(Stand { number: parse(number)?, epoch: parse(epoch)? })
+            let (counter, epoch) = vote.split_once('/').ok_or_else(|| format!("`{vote}` is no vote"))?;
+            Reply::Vote(Vote { counter: parse(counter)?, epoch: parse(epoch)? })
         }
         ["held", remaining] => Reply::Held { remaining_ttl: millis(remaining)?, epoch },
         ["ended"] => Reply::Ended { remaining_ttl: None, epoch },

@@ -182,7 +182,7 @@ impl Holder {
 
     fn inspection(self) -> (String, Inspection) {
         let Self { queue, owner, token, remaining, label, .. } = self;
-        let (holder, number, remaining) = (Some(owner), Some(token), Some(remaining));
-        (queue, Inspection { holder, number, remaining, label, ..Inspection::free() })
+        let (holder, counter, remaining) = (Some(owner), Some(token), Some(remaining));
+        (queue, Inspection { holder, counter, remaining, label, ..Inspection::free() })
     }
 }

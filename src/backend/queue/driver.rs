@@ -22,7 +22,7 @@ use crate::lease::{Command, DriverLease, Label, Lease, ReleaseReport};
 #[cfg(feature = "metrics")]
 use crate::proto::NodeId;
 use crate::proto::queue::{
-    AcquireFailure, Campaign, Config, Enqueued, Event, ExtendFailure, Fault, Input, Output,
+    AcquireFailure, Config, Enqueued, Event, ExtendFailure, Fault, Input, Output, QueuedAcquisition,
 };
 use crate::proto::redlock::{LostReason, ReleaseOutcome};
 use crate::proto::{Owner, Timestamp};
@@ -141,7 +141,7 @@ enum Exit {
 pub(super) struct Driver<C> {
     contender: Arc<C>,
     params: AcquisitionParams,
-    machine: Campaign,
+    machine: QueuedAcquisition,
     start: Timestamp,
     outputs: Vec<Output>,
     in_flight: PendingRequests,
@@ -173,7 +173,7 @@ impl<C: Contender> Driver<C> {
         let (progress, progress_receiver) = mpsc::unbounded_channel();
         let start = params.clock.now();
         let mut outputs = Vec::new();
-        let machine = Campaign::new(&params.config, start, &mut outputs);
+        let machine = QueuedAcquisition::new(&params.config, start, &mut outputs);
         let (lock_name, config) = (params.lock_name.as_str(), &params.config);
         params.record(QueueStep::Start { resource: lock_name, config, now: start });
         params.record_outputs(&outputs);

@@ -5,8 +5,9 @@
 //! clock, from *before* the last request that the service confirmed (`R3`), and still needs the token (`R9`).
 //!
 //! Each back end implements the traits in `service`. `driver` runs the state machine of one acquisition
-//! ([`Campaign`](crate::proto::queue::Campaign)) over them. `endpoint` parses addresses, and `names` encodes
-//! lock names. `simulation` tests the driver in virtual time, against a specification of such a service.
+//! ([`QueuedAcquisition`](crate::proto::queue::QueuedAcquisition)) over them. `endpoint` parses addresses,
+//! and `names` encodes lock names. `simulation` tests the driver in virtual time, against a specification of
+//! such a service.
 
 mod driver;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]

@@ -66,7 +66,7 @@ pub(crate) fn holder(path: &str, value: &[u8], expires: bool, token: i64) -> Ins
         (owner, label) if expires && owner.parse::<Owner>().is_ok() => (owner, label),
         _ => (path.to_owned(), None),
     };
-    Inspection { holder: Some(holder), number: u64::try_from(token).ok(), label, ..Inspection::free() }
+    Inspection { holder: Some(holder), counter: u64::try_from(token).ok(), label, ..Inspection::free() }
 }
 
 #[cfg(test)]

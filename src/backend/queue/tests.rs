@@ -18,7 +18,7 @@ use crate::lock::{LockGuard, LostReason, ReleaseOutcome};
 use crate::proto::FencingToken;
 use crate::proto::queue::{Enqueued, Liveness};
 use crate::proto::redlock::AutoExtend;
-use redfence_testing::CampaignReplay;
+use redfence_testing::QueuedAcquisitionReplay;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -162,7 +162,7 @@ impl Contender for ScriptedService {
 
 /// Replays each state machine's inputs as they are recorded.
 #[derive(Debug, Default)]
-struct ReplayRecorder(CampaignReplay);
+struct ReplayRecorder(QueuedAcquisitionReplay);
 
 impl Recorder for ReplayRecorder {
     fn record_session(&self, _: Owner, step: SessionStep<'_>) {

@@ -5,7 +5,9 @@
 
 use redfence_proto::memory::REMEMBERED_FOR;
 use redfence_proto::memory::embeddings::is_same_value;
-use redfence_proto::memory::fencing::{self, Fencing, LockToken, Mark, Needed, Participant, Refusal};
+use redfence_proto::memory::fencing::{
+    self, Fencing, HighWaterMark, LockToken, Needed, Participant, Refusal,
+};
 
 use super::batch::{PutKind, ValidatedCommit, ValidatedPut};
 use crate::memory::store::embedding_source::ComputedEmbeddings;
@@ -18,7 +20,7 @@ const EXTRA_IDS_PURGED_PER_COMMIT: usize = 64;
 /// One lock's mark on a key, and the version that its token has read, if any.
 #[derive(Clone)]
 pub(in crate::memory) struct RecordedToken {
-    pub(in crate::memory) mark: Mark,
+    pub(in crate::memory) mark: HighWaterMark,
     pub(in crate::memory) read_version: Option<u64>,
 }
 

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::node::dispatch::{Call, integer};
 use crate::node::reply::{ErrorReply, Reply};
-use crate::proto::values::MAX_NUMBER;
+use crate::proto::values::MAX_COUNTER;
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
     let args = call.args;
     let (pairs, []) = args[2..].as_chunks::<2>() else { return Err(ErrorReply::SYNTAX) };
-    let score = |word: &Bytes| u64::try_from(integer(word)?).ok().filter(|score| *score <= MAX_NUMBER);
+    let score = |word: &Bytes| u64::try_from(integer(word)?).ok().filter(|score| *score <= MAX_COUNTER);
     let scores: Option<Vec<_>> = pairs.iter().map(|[word, _]| score(word)).collect();
     let scores =
         scores.ok_or(ErrorReply::new("ERR this node supports only whole scores from 0 to 2^53 - 1"))?;

@@ -43,7 +43,7 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
         let member_reply =
             execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
         let usual = match batch::usual(member.operation, epoch) {
-            Some(redlock::Reply::Vote(vote)) => Reply::bulk(format!("{} {epoch}", vote.number)),
+            Some(redlock::Reply::Vote(vote)) => Reply::bulk(format!("{} {epoch}", vote.counter)),
             Some(redlock::Reply::Held { remaining_ttl, .. }) => {
                 Reply::bulk(format!("{remaining_ttl} {epoch}"))
             }

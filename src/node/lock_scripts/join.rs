@@ -8,7 +8,7 @@ use crate::node::state::State;
 use crate::proto::node::Store;
 use crate::proto::node::lua::QUARANTINE;
 use crate::proto::values::validity::Ttl;
-use crate::proto::values::{MAX_NUMBER, Request, Terms};
+use crate::proto::values::{MAX_COUNTER, Request, Terms};
 
 /// Runs the join script. Returns `None`, which leaves it to Lua, for unusual arguments or while an older node
 /// record is being converted.
@@ -26,9 +26,9 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
 
     let voted = node.record().ok()?.epoch.is_some();
     let is_same_process = node.field(b"incarnation").is_some_and(|old| old.starts_with(process.as_bytes()));
-    node.join(Request::Greet { longest: Ttl::MIN }).ok()?;
+    node.join(Request::Handshake { longest: Ttl::MIN }).ok()?;
     if node.field(b"version").is_some() {
-        node.sign_life();
+        node.record_incarnation();
     }
     let before = node.record().ok()?.epoch;
     let events = match (voted && before.is_none(), is_same_process) {
@@ -76,7 +76,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
 
 /// Parses the arguments of a join step. Returns its request, and the seats and lineage to record.
 fn parse(step: &[Bytes]) -> Option<(Request, &[Bytes])> {
-    let number = |text: &Bytes| parse_u64(text).filter(|number| *number <= MAX_NUMBER);
+    let number = |text: &Bytes| parse_u64(text).filter(|number| *number <= MAX_COUNTER);
     let (name, rest) = step.split_first()?;
     Some(match (&name[..], rest) {
         (b"claim", [epoch, ..]) => (Request::Claim { epoch: number(epoch)? }, &[][..]),

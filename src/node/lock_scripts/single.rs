@@ -118,7 +118,7 @@ fn perform_and_encode(store: &mut LockStore<'_>, operation: Operation) -> Result
         matches!(operation, Operation::Extend { .. } | Operation::Release { .. } | Operation::End { .. });
     let is_grant = matches!(operation, Operation::Acquire { .. } | Operation::Restore { .. });
     Ok(match store.perform(operation)? {
-        redlock::Reply::Vote(vote) => pair(vote.number, Some(vote.epoch)),
+        redlock::Reply::Vote(vote) => pair(vote.counter, Some(vote.epoch)),
         redlock::Reply::Held { remaining_ttl, epoch } => pair(remaining_ttl, epoch),
         redlock::Reply::Ended { remaining_ttl, epoch } => pair(remaining_ttl.unwrap_or(0), epoch),
         redlock::Reply::Taken { counter } => {

@@ -11,7 +11,7 @@ use crate::proto::node::lua::{CONFLICTS, INDEX, QUARANTINE, TOMBSTONE_PREFIX};
 use crate::proto::node::{Entries, Obstacle, Store, apply, join};
 use crate::proto::redlock::{Operation, Reply};
 use crate::proto::values::validity::Ttl;
-use crate::proto::values::{Ending, MAX_NUMBER, Owner, Record, Terms};
+use crate::proto::values::{Ending, MAX_COUNTER, Owner, Record, Terms};
 
 /// The values of the node record's field `restarts`.
 pub(super) const TRUSTED: &[u8] = b"trusted";
@@ -100,7 +100,7 @@ impl<'a> LockStore<'a> {
     }
 
     fn number_field(&self, name: &[u8]) -> Option<u64> {
-        self.field(name).and_then(|text| parse_u64(text)).filter(|number| *number <= MAX_NUMBER)
+        self.field(name).and_then(|text| parse_u64(text)).filter(|number| *number <= MAX_COUNTER)
     }
 
     /// Whether the lock holds the conflict value. Only the Lua scripts maintain its list of owners.
@@ -173,21 +173,21 @@ impl Store for LockStore<'_> {
         self.put_number(b"floor", Some(floor));
     }
 
-    fn is_of_another_life(&self) -> bool {
+    fn is_of_another_incarnation(&self) -> bool {
         self.field(b"incarnation").is_none_or(|known| known != self.incarnation.as_bytes())
     }
 
-    fn sign_life(&mut self) {
+    fn record_incarnation(&mut self) {
         let incarnation = self.incarnation.clone();
         self.put(b"incarnation", incarnation.as_bytes());
     }
 
-    fn number(&self) -> u64 {
+    fn counter(&self) -> u64 {
         self.number_field(self.slot).or_else(|| self.number_field(b"floor")).unwrap_or(0)
     }
 
-    fn set_number(&mut self, number: u64) {
-        self.put_number(self.slot, Some(number));
+    fn set_counter(&mut self, counter: u64) {
+        self.put_number(self.slot, Some(counter));
     }
 
     fn is_locked(&self) -> bool {
@@ -226,7 +226,7 @@ impl Store for LockStore<'_> {
 }
 
 impl Entries for LockStore<'_> {
-    fn life(&self) -> u64 {
+    fn remaining_ttl(&self) -> u64 {
         u64::try_from(self.remaining_ttl()).unwrap_or(0)
     }
 

@@ -146,7 +146,7 @@ async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, Acquir
     let inspection = locks.inspect(name).await?;
     let lock = Overview::of(&inspection, quorum);
     if matches!(lock.state, LockState::Held | LockState::Free) {
-        let native = inspection.iter().find_map(|node| node.answer.as_ref().ok()?.number);
+        let native = inspection.iter().find_map(|node| node.answer.as_ref().ok()?.counter);
         let native = native.filter(|_| locks.capabilities().native_token).map(FencingToken::from_wire);
         let leader = lock.label.and_then(|label| {
             Some(Leader { token: native.or(label.token)?, value: label.text, since: label.since })

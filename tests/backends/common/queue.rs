@@ -305,7 +305,7 @@ async fn an_owner_value_identifies_extends_and_releases_a_lease(kind: ServiceKin
         .answer
         .expect("an answer");
     assert_eq!(inspection.holder, Some(guard.owner().to_string()));
-    assert_eq!(inspection.number, Some(token(&guard)));
+    assert_eq!(inspection.counter, Some(token(&guard)));
     let extended = other.extend_owner(NAME, guard.owner(), ms(1_000)).await;
     match kind {
         Etcd | Postgres | PgBouncer => {

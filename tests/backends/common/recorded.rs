@@ -8,10 +8,10 @@ use redfence_proto::Owner;
 
 use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
 use crate::backends::service::{NAME, ProxiedService, ms, print_measurement};
-use crate::backends::support::{CampaignReplay, DEADLINE, SHORT_DEADLINE, live};
+use crate::backends::support::{DEADLINE, QueuedAcquisitionReplay, SHORT_DEADLINE, live};
 
 #[derive(Debug, Default)]
-struct ReplayRecorder(CampaignReplay);
+struct ReplayRecorder(QueuedAcquisitionReplay);
 
 impl Recorder for ReplayRecorder {
     fn record_session(&self, _: Owner, step: SessionStep<'_>) {

@@ -167,7 +167,7 @@ async fn the_defaults_of_a_role_change_neither_isolation_nor_durability() {
 #[live(multi_thread, needs = require_postgres)]
 async fn tokens_end_below_two_to_the_53rd() {
     let (_server, url, admin, _) = start_with_schema().await;
-    let (locks, max_token) = (locks(&url), redfence_proto::values::MAX_NUMBER);
+    let (locks, max_token) = (locks(&url), redfence_proto::values::MAX_COUNTER);
     // The counter is far ahead of the clock, as after the clock was set back.
     admin.run(&format!("UPDATE redfence_lock.counter SET token = {}", max_token - 1)).await;
     let guard = acquire(&locks).await;

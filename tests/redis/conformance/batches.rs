@@ -161,7 +161,7 @@ impl Server {
     fn single_calls(script: Script, line: &[String], epoch: &str) -> Vec<(Vec<String>, RedisReply)> {
         let (keys, argv) = line[1..].split_at(line[0].parse().expect("a number of keys"));
         let (count, ttl) = (keys.iter().filter(|key| *key != NODE_RECORD).count(), &argv[argv.len() - 1]);
-        let vote = |number| RedisReply::Bulk(format!("{number} {epoch}").into_bytes());
+        let vote = |counter| RedisReply::Bulk(format!("{counter} {epoch}").into_bytes());
         let single = |at: usize| {
             let (lock, owner) = (&keys[at], &argv[at]);
             let (line, usual) = match script {

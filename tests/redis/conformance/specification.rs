@@ -8,8 +8,8 @@ use redfence_proto::node::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX};
 use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Entry, Kind, Lineage, Probe, Response, Server};
-use redfence_proto::values::{Ending, HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Record, Terms, Tombstone};
-use redfence_proto::{Owner, Request, Stand, Ttl};
+use redfence_proto::values::{Ending, HIGH_LEAD, MAX_COUNTER, MAX_HINT_LEAD, Record, Terms, Tombstone};
+use redfence_proto::{Owner, Request, Ttl, Vote};
 
 use crate::calls::{Call, Contents, Row, SendMode, TTL_UNIT, compare_call, rounded, words};
 use crate::pair::ServerPair;
@@ -37,7 +37,7 @@ pub(crate) enum Step {
 
 /// A random sequence. Most steps use the epoch in which the node votes, or for which it is claimed.
 pub(crate) fn draw(rng: &mut Rng) -> Vec<Step> {
-    let floor = pick(rng, &[0, 5, 1_000_000_000_000_000, MAX_NUMBER - 3]);
+    let floor = pick(rng, &[0, 5, 1_000_000_000_000_000, MAX_COUNTER - 3]);
     let terms = Terms { trusts_restarts: rng.u8(0..4) == 0, ..TERMS };
     let ready = [Request::Claim { epoch: 1 }, Request::Admit { epoch: 1, floor, terms }];
     let join = |&request| Step::Execute(Command::Join { request, seating: None }, 1, SendMode::Text);
@@ -68,17 +68,17 @@ fn draw_step(rng: &mut Rng, record: Record) -> Step {
 }
 
 fn draw_counter(rng: &mut Rng) -> u64 {
-    let large = [MAX_HINT_LEAD, MAX_HINT_LEAD + 1, MAX_HINT_LEAD + 2, MAX_NUMBER, MAX_NUMBER + 1, u64::MAX];
+    let large = [MAX_HINT_LEAD, MAX_HINT_LEAD + 1, MAX_HINT_LEAD + 2, MAX_COUNTER, MAX_COUNTER + 1, u64::MAX];
     if rng.bool() { rng.u64(0..12) } else { pick(rng, &large) }
 }
 
 fn draw_operation(rng: &mut Rng, epoch: u64) -> Operation {
-    let (owner, number) = (Owner::from_bits(pick(rng, &OWNERS)), draw_counter(rng));
+    let (owner, counter) = (Owner::from_bits(pick(rng, &OWNERS)), draw_counter(rng));
     let ttl = Ttl::from_millis(rng.u64(1..4) * TTL_UNIT).expect("a TTL");
     match rng.u8(0..22) {
-        0..6 => Operation::Acquire { owner, ttl, hint: number },
+        0..6 => Operation::Acquire { owner, ttl, hint: counter },
         6 => Operation::AcquireClassic { owner, ttl },
-        7..10 => Operation::Confirm { owner, counter: number },
+        7..10 => Operation::Confirm { owner, counter },
         10 => Operation::Extend { owner, ttl },
         11..14 => Operation::Release { owner },
         14 | 15 => Operation::Restore { owner, ttl },
@@ -96,10 +96,14 @@ fn draw_operation(rng: &mut Rng, epoch: u64) -> Operation {
 fn draw_entry(rng: &mut Rng) -> Entry {
     let owner = Owner::from_bits(pick(rng, &OWNERS));
     match rng.u8(0..3) {
-        0 => Entry { kind: Kind::Tombstone(pick(rng, &ENDINGS)), owner, life: rng.u64(1..4) * TTL_UNIT },
+        0 => Entry {
+            kind: Kind::Tombstone(pick(rng, &ENDINGS)),
+            owner,
+            remaining_ttl: rng.u64(1..4) * TTL_UNIT,
+        },
         _ => {
             let owner = pick(rng, &[owner, owner, Owner::CONFLICT]);
-            Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: rng.u64(0..4) * TTL_UNIT }
+            Entry { kind: Kind::Lease(NAME.to_owned()), owner, remaining_ttl: rng.u64(0..4) * TTL_UNIT }
         }
     }
 }
@@ -110,7 +114,7 @@ fn draw_conflict(rng: &mut Rng) -> Vec<Entry> {
     let owners = [0xA, 0xB].map(Owner::from_bits).into_iter().filter(|_| rng.u8(..4) > 0);
     owners
         .chain([Owner::CONFLICT])
-        .map(|owner| Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: ttl })
+        .map(|owner| Entry { kind: Kind::Lease(NAME.to_owned()), owner, remaining_ttl: ttl })
         .collect()
 }
 
@@ -136,7 +140,7 @@ fn draw_command(rng: &mut Rng, epoch: u64, record: Record) -> Command {
         14 => Request::Begin { epoch },
         15 => Request::Raise { from: epoch, epoch: epoch + 1 },
         16 => Request::Forget { from: if record.epoch.is_some() { epoch } else { 0 } },
-        _ => Request::Admit { epoch, floor: draw_counter(rng).min(MAX_NUMBER - 1), terms: TERMS },
+        _ => Request::Admit { epoch, floor: draw_counter(rng).min(MAX_COUNTER - 1), terms: TERMS },
     };
     let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. } | Request::Forget { .. });
     let seating = pick(rng, &["", "0 1:7 0:8", "1 1:7 2:9"]).parse().ok().filter(|_| seats);
@@ -200,8 +204,8 @@ fn operation_call(operation: Operation, send_mode: SendMode) -> Call {
         Operation::Restore { ttl, .. } => {
             (Script::Acquire, format!("{lock_and_record_args} {} {slot} -1", ttl.as_millis()))
         }
-        Operation::Confirm { counter: number, .. } => {
-            (Script::Confirm, format!("{lock_and_record_args} {number} {slot}"))
+        Operation::Confirm { counter, .. } => {
+            (Script::Confirm, format!("{lock_and_record_args} {counter} {slot}"))
         }
         Operation::Extend { ttl, .. } => (Script::Extend, format!("{lock_args} {}", ttl.as_millis())),
         Operation::Renew { ttl, .. } => {
@@ -237,7 +241,7 @@ fn command_call(command: &Command, page: usize, send_mode: SendMode) -> Call {
                 Request::Admit { epoch, floor, terms: terms @ Terms { cluster, nodes, longest, .. } } => {
                     format!("admit {epoch} {floor} {cluster} {nodes} {longest} {}", restarts(terms))
                 }
-                Request::Greet { .. } => unreachable!("{request} is no step of a join"),
+                Request::Handshake { .. } => unreachable!("{request} is no step of a join"),
             };
             (Script::Join, step)
         }
@@ -246,7 +250,8 @@ fn command_call(command: &Command, page: usize, send_mode: SendMode) -> Call {
             (Script::Copy, format!("{step} {epoch} {page} {}", after.as_deref().unwrap_or("_")))
         }
         Command::Write { epoch, quarantine, entries } => {
-            let entry = |entry: &Entry| format!("{} {} {}", key_of(entry), value_of(entry), entry.life);
+            let entry =
+                |entry: &Entry| format!("{} {} {}", key_of(entry), value_of(entry), entry.remaining_ttl);
             let entries: Vec<_> = entries.iter().map(entry).collect();
             (Script::Copy, format!("write {epoch} {quarantine} {}", entries.join(" ")))
         }
@@ -291,7 +296,7 @@ fn apply(node: &mut Server, step: &Step) -> Option<RedisReply> {
             // A server records the upper bound of its counters further ahead than the model does.
             let high = &mut node.state.record.high;
             if *high > before.record.high {
-                *high = high.map(|high| (high + HIGH_LEAD).min(MAX_NUMBER));
+                *high = high.map(|high| (high + HIGH_LEAD).min(MAX_COUNTER));
             }
             return Some(encode_reply(node, *operation, outcome));
         }
@@ -317,16 +322,16 @@ fn encode_reply(node: &Server, operation: Operation, outcome: Result<Reply, Obst
         (_, Err(Obstacle::Exhausted)) => RedisReply::Error("EXHAUSTED the numbers end at 2^53 - 1".into()),
         (Operation::AcquireClassic { .. }, Ok(Reply::Vote(_))) => RedisReply::Status("OK".into()),
         (Operation::AcquireClassic { .. }, Ok(Reply::Taken { .. })) => RedisReply::Null,
-        (_, Ok(Reply::Vote(Stand { number, epoch }))) => pair(number, Some(epoch)),
+        (_, Ok(Reply::Vote(Vote { counter, epoch }))) => pair(counter, Some(epoch)),
         (_, Ok(Reply::Held { remaining_ttl, epoch })) => pair(remaining_ttl, epoch),
         (_, Ok(Reply::Ended { remaining_ttl, epoch })) => pair(remaining_ttl.unwrap_or(0), epoch),
         (Operation::Extend { .. } | Operation::Release { .. } | Operation::End { .. }, Ok(reply)) => {
             RedisReply::Int((reply != Reply::NotMine).into())
         }
-        (_, Ok(Reply::Taken { counter: number })) => {
+        (_, Ok(Reply::Taken { counter })) => {
             let (holder, remaining_ttl) = node.state.lock.expect("a holder");
             RedisReply::Array(
-                [0, number, remaining_ttl, (holder == operation.owner()).into()].map(int).into(),
+                [0, counter, remaining_ttl, (holder == operation.owner()).into()].map(int).into(),
             )
         }
         (_, Ok(Reply::NotMine)) => array(0),
@@ -369,7 +374,7 @@ fn encode_response(response: Response, lost_vote: bool) -> RedisReply {
                 RedisReply::Array(vec![
                     bulk(Some(key_of(entry))),
                     bulk(Some(value_of(entry))),
-                    int(entry.life),
+                    int(entry.remaining_ttl),
                 ])
             };
             let entries = RedisReply::Array(page.entries.iter().map(entry).collect());

@@ -177,7 +177,7 @@ async fn an_interrupted_bootstrap_is_completed_by_the_next_client() {
 async fn a_join_that_ends_at_any_step_is_completed_by_the_next_client() {
     type StepFilter = fn(&JoinStep) -> bool;
     let steps: [(&str, StepFilter); 5] = [
-        ("look", |step| matches!(step, JoinStep::Look)),
+        ("look", |step| matches!(step, JoinStep::Probe)),
         ("claim", |step| matches!(step, JoinStep::Claim(_))),
         ("raise", |step| matches!(step, JoinStep::Raise(_))),
         ("copy", |step| matches!(step, JoinStep::Copy(_))),
@@ -271,7 +271,7 @@ async fn recovery_from_lost_counters_can_be_left_to_the_operator() {
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     assert!(locks.drain(SHORT_DEADLINE).await);
     let refused = locks.admin().join(|_| {}).await.expect("Redis nodes").outcome;
-    assert!(matches!(refused, JoinOutcome::NumbersLost { .. }) && refused.is_permanent(), "{refused}");
+    assert!(matches!(refused, JoinOutcome::CountersLost { .. }) && refused.is_permanent(), "{refused}");
     // Only the third node has its counters, so the operator supplies a floor above all issued tokens.
     let floor = last_token * 2;
     let started =

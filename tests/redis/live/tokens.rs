@@ -301,7 +301,7 @@ async fn b80_another_client_sees_who_holds_the_lock_and_for_how_long() {
             inspection.remaining.is_some_and(|remaining| Duration::ZERO < remaining && remaining <= LONG_TTL),
             "{inspection:?}"
         );
-        assert_eq!(inspection.number, guard.token().map(redfence::FencingToken::get));
+        assert_eq!(inspection.counter, guard.token().map(redfence::FencingToken::get));
     }
     guard.release().await;
     assert!(holder.drain(SHORT_DEADLINE).await);

@@ -1,6 +1,6 @@
 //! Selects the commands that are steps of a trace, and decodes and labels their replies.
 
-use redfence_proto::Stand;
+use redfence_proto::Vote;
 use redfence_proto::node::lua::Script;
 use redfence_proto::redlock::{Operation, Reply};
 use redfence_testing::call;
@@ -36,7 +36,7 @@ pub(crate) fn decode_reply(operation: Operation, frame: &Frame) -> Result<Reply,
         (_, Frame::Bulk(data)) => decode_pair(operation, data).ok_or_else(unexpected),
         (Operation::AcquireClassic { .. }, Frame::Null) => Ok(Reply::Taken { counter: 0 }),
         (Operation::AcquireClassic { .. }, Frame::Simple(text)) if text == "OK" => {
-            Ok(Reply::Vote(Stand::CLASSIC))
+            Ok(Reply::Vote(Vote::CLASSIC))
         }
         (_, Frame::Array(items)) => match items[..] {
             [Frame::Int(0), Frame::Int(counter), Frame::Int(_), Frame::Int(_)] => {
@@ -68,7 +68,7 @@ fn decode_pair(operation: Operation, data: &[u8]) -> Option<Reply> {
             Reply::Held { remaining_ttl: number, epoch: nonzero(epoch) }
         }
         Operation::End { .. } => Reply::Ended { remaining_ttl: nonzero(number), epoch: nonzero(epoch) },
-        _ => Reply::Vote(Stand { number, epoch }),
+        _ => Reply::Vote(Vote { counter: number, epoch }),
     })
 }
 
@@ -86,8 +86,8 @@ pub(crate) fn request_label(operation: Operation) -> &'static str {
 /// A short label for a reply.
 pub(crate) fn reply_label(reply: Reply) -> String {
     match reply {
-        Reply::Vote(Stand::CLASSIC) => "granted".into(),
-        Reply::Vote(vote) => format!("granted, counter {}", vote.number),
+        Reply::Vote(Vote::CLASSIC) => "granted".into(),
+        Reply::Vote(vote) => format!("granted, counter {}", vote.counter),
         Reply::Taken { .. } => "taken".into(),
         Reply::NotMine => "not owner".into(),
         Reply::NoVote => "non-voting".into(),

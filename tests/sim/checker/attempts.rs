@@ -82,7 +82,7 @@ impl Attempt {
     /// The epoch and counter of each node whose latest reply is a vote.
     fn grants(&self) -> impl Iterator<Item = (u64, u64)> {
         self.replies.values().filter_map(|reply| match reply {
-            Reply::Vote(vote) => Some((vote.epoch, vote.number)),
+            Reply::Vote(vote) => Some((vote.epoch, vote.counter)),
             _ => None,
         })
     }

@@ -68,7 +68,7 @@ impl Keyspace {
         });
         let mut entries: Vec<_> = tombstones.collect();
         for (name, key) in &self.keys {
-            let row = |entry: Entry| (name.clone(), entry.owner.to_string(), entry.life);
+            let row = |entry: Entry| (name.clone(), entry.owner.to_string(), entry.remaining_ttl);
             entries
                 .extend(self.owners(name, key).entries(name, key.owner, key.expires_at - now + 1).map(row));
         }
@@ -85,7 +85,7 @@ impl Keyspace {
     /// Applies one write of a rejoin.
     pub(super) fn write(&mut self, now: u64, quarantine: u64, entries: &[Entry]) {
         self.quarantine = self.quarantine.max((quarantine > 0).then_some(now + quarantine));
-        for (at, &Entry { ref kind, owner, life: remaining_ttl }) in entries.iter().enumerate() {
+        for (at, &Entry { ref kind, owner, remaining_ttl }) in entries.iter().enumerate() {
             let expires_at = now + remaining_ttl;
             match kind {
                 Kind::Lease(name) if remaining_ttl == 0 => _ = self.keys.remove(name),
@@ -111,7 +111,7 @@ pub(super) struct LockView<'a> {
 }
 
 impl Entries for LockView<'_> {
-    fn life(&self) -> u64 {
+    fn remaining_ttl(&self) -> u64 {
         self.node.0.lock.map_or(0, |(_, left)| left)
     }
 
@@ -141,20 +141,20 @@ impl Store for LockView<'_> {
         self.node.replace_record(record, floor);
     }
 
-    fn is_of_another_life(&self) -> bool {
-        self.node.is_of_another_life()
+    fn is_of_another_incarnation(&self) -> bool {
+        self.node.is_of_another_incarnation()
     }
 
-    fn sign_life(&mut self) {
-        self.node.sign_life();
+    fn record_incarnation(&mut self) {
+        self.node.record_incarnation();
     }
 
-    fn number(&self) -> u64 {
-        self.node.number()
+    fn counter(&self) -> u64 {
+        self.node.counter()
     }
 
-    fn set_number(&mut self, counter: u64) {
-        self.node.set_number(counter);
+    fn set_counter(&mut self, counter: u64) {
+        self.node.set_counter(counter);
     }
 
     fn is_locked(&self) -> bool {

@@ -13,7 +13,7 @@ use redfence_proto::node::{NodeState, Obstacle, apply, join};
 use redfence_proto::redlock::invariants::{no_orphan, operation_safety};
 use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::values::{Record, Terms};
-use redfence_proto::{Quorum, Request, Stand, Ttl};
+use redfence_proto::{Quorum, Request, Ttl, Vote};
 use redfence_testing::ReferenceNode;
 use redfence_testing::call::NodeCall;
 use redfence_testing::marks::Mark;
@@ -26,7 +26,7 @@ use crate::world::capture::{ServedRequest, is_deferral};
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World};
 
-const HANDSHAKE: Request = Request::Greet { longest: Ttl::MIN };
+const HANDSHAKE: Request = Request::Handshake { longest: Ttl::MIN };
 
 #[derive(Default)]
 struct NodeModel {
@@ -201,7 +201,8 @@ impl NodeModel {
             }
             NodeCall::Write { epoch, quarantine, ref entries } if is_claimed(epoch) => {
                 self.data.write(served.millis, quarantine, entries);
-                findings.entries_copied += entries.iter().filter(|entry| entry.life > 0).count() as u64;
+                findings.entries_copied +=
+                    entries.iter().filter(|entry| entry.remaining_ttl > 0).count() as u64;
                 ExpectedReply::Exactly(Frame::Int(1))
             }
             NodeCall::Read { .. } | NodeCall::Write { .. } => ExpectedReply::Exactly(Frame::Null),
@@ -226,7 +227,7 @@ impl NodeModel {
         }
         let before = NodeState {
             record: data.record,
-            number: data.counter(&served.lock_name),
+            counter: data.counter(&served.lock_name),
             lock: key.map(|key| (key.owner, key.expires_at - now)),
             restarted: self.restarted && data.record != Record::default(),
         };
@@ -250,9 +251,9 @@ impl NodeModel {
             && after.record.epoch != before.record.epoch
         {
             data.counters.clear();
-            data.floor = after.number;
-        } else if after.number != before.number {
-            data.counters.insert(Slot::of(&served.lock_name).index(), after.number);
+            data.floor = after.counter;
+        } else if after.counter != before.counter {
+            data.counters.insert(Slot::of(&served.lock_name).index(), after.counter);
         }
         (data.record, self.restarted) = (after.record, after.restarted);
         if let Some((owner, remaining)) = after.lock {
@@ -306,8 +307,8 @@ impl ExpectedReply {
                 let [remaining, last, Frame::Array(page)] = &actual[..] else { return false };
                 let is_due =
                     |name: &String| !matches!(last, Frame::Bulk(last) if name.as_bytes() > &last[..]);
-                let entry = |(name, value, life): &(String, String, u64)| {
-                    Frame::Array(vec![text(name), text(value), int(*life)])
+                let entry = |(name, value, remaining_ttl): &(String, String, u64)| {
+                    Frame::Array(vec![text(name), text(value), int(*remaining_ttl)])
                 };
                 let due: Vec<_> = entries.iter().filter(|(name, ..)| is_due(name)).map(entry).collect();
                 *remaining == int(*quarantine) && *page == due
@@ -343,7 +344,7 @@ fn encode_lock_reply(operation: Operation, reply: Reply, before: &NodeState) -> 
     match (operation, reply) {
         (Operation::AcquireClassic { .. }, Reply::Vote(_)) => Frame::Simple("OK".to_owned()),
         (Operation::AcquireClassic { .. }, _) => Frame::Null,
-        (_, Reply::Vote(Stand { number, epoch })) => pair(number, Some(epoch)),
+        (_, Reply::Vote(Vote { counter, epoch })) => pair(counter, Some(epoch)),
         (_, Reply::Held { remaining_ttl, epoch }) => pair(remaining_ttl, epoch),
         (_, Reply::Ended { remaining_ttl, epoch }) => pair(remaining_ttl.unwrap_or(0), epoch),
         (_, Reply::Taken { counter }) => {

@@ -64,10 +64,10 @@ fn check_operation(
             first_broken([
                 (old.epoch != Some(vote.epoch), "it has voted in an epoch that it is not in"),
                 (is_stale, "it has voted in a new life before it was greeted"),
-                (vote.number != after.number, "it has told a number that it does not keep"),
-                (after.number < before.number, "its number has fallen"),
-                (is_new && after.number == before.number, "a grant has not raised its number"),
-                (new.high.is_none_or(|high| high < after.number), "its number is above the bound of all"),
+                (vote.counter != after.counter, "it has told a number that it does not keep"),
+                (after.counter < before.counter, "its number has fallen"),
+                (is_new && after.counter == before.counter, "a grant has not raised its number"),
+                (new.high.is_none_or(|high| high < after.counter), "its number is above the bound of all"),
                 (!is_new && !is_owned(before), "it has confirmed a key that is another's"),
                 (!is_owned(after), "it has granted a key that is not there"),
                 (is_new && step.had_tombstone, "it has granted a key beside its tombstone"),
@@ -164,7 +164,7 @@ impl JoinChecker {
         let node_count = quorum.nodes();
         let NodeCall::Join(request) = served.call else { return None };
         let epoch = match request {
-            Request::Greet { .. } => {
+            Request::Handshake { .. } => {
                 let senders_runs = self.0.values_mut().filter(|run| run.from == served.from);
                 senders_runs
                     .filter(|run| run.claimed.len() == node_count && run.claimed.contains(&node))

@@ -82,7 +82,7 @@ fn pair_replies(requests: &[ServedRequest], reply: Frame) -> Vec<(&ServedRequest
         let NodeCall::Operation(operation) = served.call else { unreachable!("a member is an operation") };
         match (listed.next_if(|pair| pair[0] == Frame::Int(index)), batch::usual(operation, epoch)) {
             (Some(pair), _) => pair[1].clone(),
-            (None, Some(Reply::Vote(vote))) => Frame::Bulk(format!("{} {epoch}", vote.number).into_bytes()),
+            (None, Some(Reply::Vote(vote))) => Frame::Bulk(format!("{} {epoch}", vote.counter).into_bytes()),
             (None, Some(Reply::Held { remaining_ttl, .. })) => {
                 Frame::Bulk(format!("{remaining_ttl} {epoch}").into_bytes())
             }

@@ -259,7 +259,7 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
             ),
             "nothing is lost; run it again",
         ),
-        JoinOutcome::NumbersLost { known } => (
+        JoinOutcome::CountersLost { known } => (
             Exit::Configuration,
             format!(
                 "fewer than a quorum of nodes kept their token counters ({}); nothing was changed",

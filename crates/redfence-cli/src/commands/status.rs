@@ -148,7 +148,7 @@ fn node_status(report: NodeReport<Result<Inspection, NodeError>>) -> NodeStatus 
             state: if inspection.holder.is_some() { "held" } else { "free" },
             remaining_ms: inspection.remaining.map(output::millis),
             owner: inspection.holder,
-            number: inspection.number,
+            number: inspection.counter,
             epoch: inspection.record.epoch,
             empty: inspection.record.epoch.is_none(),
             joining: inspection.rejoining,

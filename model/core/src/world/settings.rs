@@ -43,7 +43,7 @@ pub struct Settings {
     /// What the holder does with the lock.
     pub workload: Workload,
     /// The initial counter of each node.
-    pub numbers: [u8; MAX_NODES],
+    pub counters: [u8; MAX_NODES],
     /// A caller may give up an attempt at any moment.
     pub abandon: bool,
     /// A holder may release.
@@ -257,7 +257,7 @@ impl Settings {
         time: Time::Untimed,
         hint: Hint::Best,
         workload: Workload::Update(Guard::ReadsAndWrites),
-        numbers: [0; MAX_NODES],
+        counters: [0; MAX_NODES],
         abandon: true,
         release: true,
         reduction: Reduction::Leave,

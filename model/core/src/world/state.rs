@@ -62,7 +62,7 @@ pub struct Client<const N: usize> {
     /// The number of attempts that the client has begun.
     pub attempt: u8,
     /// The largest counter that earlier attempts have seen.
-    pub best: u8,
+    pub max_counter: u8,
     /// Ticks since the attempt began, by the client's clock. A slow clock starts below zero.
     pub clock: i8,
     /// Whether the client is running or paused.
@@ -90,7 +90,7 @@ impl<const N: usize> Default for Client<N> {
         Self {
             session: None,
             attempt: 0,
-            best: 0,
+            max_counter: 0,
             clock: 0,
             pace: Pace::Running,
             is_isolated: false,
@@ -301,9 +301,9 @@ impl<const N: usize, const C: usize> State<N, C> {
     /// The initial state.
     pub fn new(settings: &Settings) -> Self {
         let node = |index: usize| {
-            let number = settings.numbers[index.min(MAX_NODES - 1)];
+            let counter = settings.counters[index.min(MAX_NODES - 1)];
             let is_new = settings.fresh || (settings.topology, index) == (Topology::Replaced, 3);
-            if is_new { Node::default() } else { Node::member(settings, number) }
+            if is_new { Node::default() } else { Node::member(settings, counter) }
         };
         let nodes = std::array::from_fn(node);
         let mut state = Self {

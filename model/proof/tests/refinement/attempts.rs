@@ -8,7 +8,7 @@ use redfence_proof::world::World;
 use redfence_proto::mutant::Mutants;
 use redfence_proto::redlock::{Config, Event, Input, Mode, Operation, Output, Reply, Session};
 use redfence_proto::wait::retry::Backoff;
-use redfence_proto::{Drift, NodeId, Quorum, Round, Stand, Timestamp, Ttl};
+use redfence_proto::{Drift, NodeId, Quorum, Round, Timestamp, Ttl, Vote};
 
 use crate::token_rules::{ensure, index, owner, to_i64};
 
@@ -106,10 +106,10 @@ fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, Str
             4 => Reply::Extended,
             _ if matches!(round, Round::Extend(_)) => Reply::Held { remaining_ttl: 50, epoch: Some(epoch) },
             _ if round == Round::Release => Reply::Ended { remaining_ttl: Some(50), epoch: Some(epoch) },
-            _ => Reply::Vote(Stand { number: 1 + rng.u64(..6) / 4, epoch }),
+            _ => Reply::Vote(Vote { counter: 1 + rng.u64(..6) / 4, epoch }),
         };
         if let Reply::Vote(vote) = reply {
-            world.set("said", &[0, index(node), to_i64(vote.number), to_i64(vote.epoch)], 1);
+            world.set("said", &[0, index(node), to_i64(vote.counter), to_i64(vote.epoch)], 1);
         }
         session.handle(&config, now, Input::Reply { node: NodeId::new(node), round, reply }, &mut out);
     }

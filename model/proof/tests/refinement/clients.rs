@@ -49,7 +49,7 @@ impl System<'_> {
         {
             return Ok(());
         }
-        let known = self.clients.iter().map(|one| one.session.best() + 1).max().unwrap_or(0);
+        let known = self.clients.iter().map(|one| one.session.max_counter() + 1).max().unwrap_or(0);
         let hint = [0, known, self.rng.u64(..9)][self.rng.usize(..3)];
         let ttl = self.random_ttl();
         self.begin(ttl, hint).map(drop)

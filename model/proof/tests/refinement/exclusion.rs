@@ -317,7 +317,7 @@ impl<'t> Replay<'t> {
         after: &Server,
     ) -> Result<(), String> {
         let mut page = Vec::from_iter((quarantine > 0).then_some(QUARANTINE));
-        for Entry { kind, owner, life: ttl } in entries {
+        for Entry { kind, owner, remaining_ttl: ttl } in entries {
             match kind {
                 // Include all leases, because they share one lock key, which this write replaces.
                 Kind::Lease(_) => page.extend(self.leases()),

@@ -302,6 +302,6 @@ fn randomize<'n>(node: &'n mut NodeState, rng: &mut Rng) -> &'n NodeState {
     let counter = rng.u64(..9);
     let terms = Some(Terms { cluster: 1, nodes: 0, longest: 0, trusts_restarts: false });
     let record = Record { epoch, joining, high: Some(counter + rng.u64(..3)), terms };
-    *node = NodeState { record, number: counter, lock: None, restarted: false };
+    *node = NodeState { record, counter, lock: None, restarted: false };
     node
 }

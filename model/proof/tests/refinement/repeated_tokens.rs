@@ -120,9 +120,9 @@ fn an_admission_replaces_a_lower_counter_from_an_old_dump() {
         system.evict_all_keys().unwrap();
     }
     assert!(system.restart_from(0, low).unwrap());
-    assert!(system.nodes[0].state.number < last);
+    assert!(system.nodes[0].state.counter < last);
     assert!(matches!(system.run_whole_join().unwrap(), JoinOutcome::Joined { .. }));
-    assert!(system.nodes[0].state.number > last, "{:?} after {last}", system.nodes[0]);
+    assert!(system.nodes[0].state.counter > last, "{:?} after {last}", system.nodes[0]);
     let next = system.acquire(&[0, 2]).unwrap().expect("it votes again");
     assert!(next > last, "{next} after {last}");
 }

@@ -86,7 +86,7 @@ pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<Inferred
 /// The counter or the remaining TTL with which a voter accepted a round, and its epoch.
 fn acceptance(reply: Reply) -> Option<(u64, u64)> {
     match reply {
-        Reply::Vote(vote) => Some((vote.number, vote.epoch)),
+        Reply::Vote(vote) => Some((vote.counter, vote.epoch)),
         Reply::Held { remaining_ttl, epoch } => Some((remaining_ttl, epoch?)),
         Reply::Ended { remaining_ttl, epoch } => Some((remaining_ttl.unwrap_or(0), epoch?)),
         _ => None,

@@ -40,7 +40,7 @@ fn confirmation_of_a_copy(mutants: Mutants) -> Result<System<'static>, String> {
     system.wipe(0)?;
     system.restart(1)?;
     system.wipe(2)?;
-    while matches!(system.run_whole_join()?, JoinOutcome::NumbersLost { .. }) {}
+    while matches!(system.run_whole_join()?, JoinOutcome::CountersLost { .. }) {}
     system.deliver_attempt(a, &[0, 1])?;
     Ok(system)
 }

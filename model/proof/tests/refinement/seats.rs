@@ -93,7 +93,7 @@ impl<'t> Replay<'t> {
                 self.world.set("admitted", &[s], 1);
                 self.world.set("votes", &[s], 1);
                 self.world.set("entered", &[s, j], 1);
-                self.world.set("counter", &[s], to_i64(executed.after.state.number));
+                self.world.set("counter", &[s], to_i64(executed.after.state.counter));
                 self.servers.insert(executed.node, s);
                 start = at + 1;
             }
@@ -188,7 +188,7 @@ impl<'t> Replay<'t> {
             self.count("superseded voter");
         }
         self.follow_entries(s, after)?;
-        let counter = ("V", to_i64(after.state.number));
+        let counter = ("V", to_i64(after.state.counter));
         match executed.exchange {
             Exchange::Operation(
                 Operation::Acquire { owner: value, .. } | Operation::Restore { owner: value, .. },
@@ -307,7 +307,7 @@ impl<'t> Replay<'t> {
             self.count(UNCOVERED_BOOTSTRAP);
             return Ok(());
         }
-        let floor = to_i64(after.state.number);
+        let floor = to_i64(after.state.counter);
         let below = self.seats(|c| self.holds("heard", &[j, c]) && self.world.value("told", &[j, c]) < floor);
         ensure(self.is_quorum(below), || format!("no quorum of seats has reported less than {floor}"))?;
         owners().for_each(|o| self.world.set("Copy", &[o], self.expiry(after, o)));
@@ -335,7 +335,7 @@ impl<'t> Replay<'t> {
             ensure(actual == expected, || format!("`{name}` of {point:?} is {actual}, should be {expected}"))
         };
         let (j, n) = self.membership(voter)?;
-        let values = [("votes", 1), ("epoch", j), ("seat", n), ("counter", to_i64(voter.state.number))];
+        let values = [("votes", 1), ("epoch", j), ("seat", n), ("counter", to_i64(voter.state.counter))];
         let key = voter.state.lock.map(|(value, _)| ("key", owner(value)));
         values.into_iter().chain(key).try_for_each(|(name, actual)| ensure_equal(name, &[s], actual))?;
         generations(voter).try_for_each(|(n, generation)| ensure_equal("roster", &[j, n], generation))

@@ -7,7 +7,7 @@ use redfence_proto::node::NodeState;
 use redfence_proto::redlock::Operation;
 use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Entry, Kind, Server};
-use redfence_proto::values::{Ending, MAX_NUMBER, Record, Terms, Tombstone};
+use redfence_proto::values::{Ending, MAX_COUNTER, Record, Terms, Tombstone};
 use redfence_proto::{Owner, Quorum, Request, Ttl};
 
 use crate::system::Payload;
@@ -73,27 +73,27 @@ fn random_node(rng: &mut Rng) -> NodeState {
     let epoch = (rng.u8(..4) > 0).then(|| rng.u64(1..=EPOCHS));
     let joining = (epoch.is_none() && rng.bool()).then(|| rng.u64(1..=EPOCHS));
     if epoch.is_none() && rng.bool() {
-        return NodeState { record: Record { joining, ..Record::default() }, number: 0, lock, restarted };
+        return NodeState { record: Record { joining, ..Record::default() }, counter: 0, lock, restarted };
     }
-    let counter = random_counter(rng).min(MAX_NUMBER);
-    let high = Some((counter + rng.u64(..3)).min(MAX_NUMBER));
+    let counter = random_counter(rng).min(MAX_COUNTER);
+    let high = Some((counter + rng.u64(..3)).min(MAX_COUNTER));
     let trusts_restarts = rng.u8(..4) == 0;
     let terms = Some(Terms { cluster: 1, nodes: 3, longest: rng.u64(..99), trusts_restarts });
-    NodeState { record: Record { epoch, joining, high, terms }, number: counter, lock, restarted }
+    NodeState { record: Record { epoch, joining, high, terms }, counter, lock, restarted }
 }
 
 fn random_request(rng: &mut Rng) -> Payload {
     let owner = owner(rng.usize(..OWNERS));
     let ttl = Ttl::from_millis(rng.u64(1..9)).expect("a TTL");
     let (from, epoch) = (rng.u64(1..=EPOCHS), rng.u64(1..=EPOCHS + 1));
-    let number = random_counter(rng);
+    let counter = random_counter(rng);
     let tombstone = Tombstone { ending: Ending::Released, ttl, unless: rng.bool().then_some(from) };
     let value = if rng.u8(..4) == 0 { Owner::CONFLICT } else { owner };
-    let entry = Entry { kind: Kind::Lease(NAME.into()), owner: value, life: rng.u64(..3) };
+    let entry = Entry { kind: Kind::Lease(NAME.into()), owner: value, remaining_ttl: rng.u64(..3) };
     let join = |request| Payload::Command(Command::Join { request, seating: None });
     match rng.u8(..17) {
-        0..=2 => Payload::Operation(Operation::Acquire { owner, ttl, hint: number }),
-        3 | 4 => Payload::Operation(Operation::Confirm { owner, counter: number }),
+        0..=2 => Payload::Operation(Operation::Acquire { owner, ttl, hint: counter }),
+        3 | 4 => Payload::Operation(Operation::Confirm { owner, counter }),
         5 => Payload::Operation(Operation::Release { owner }),
         6 if ttl == Ttl::MIN => Payload::Operation(Operation::Check { owner }),
         6 => Payload::Operation(Operation::Renew { owner, ttl }),
@@ -106,15 +106,15 @@ fn random_request(rng: &mut Rng) -> Payload {
         13 => join(Request::Raise { from, epoch }),
         14 => join(Request::Forget { from }),
         15 => join(Request::Begin { epoch }),
-        _ => join(Request::Admit { epoch, floor: number, terms: Terms::default() }),
+        _ => join(Request::Admit { epoch, floor: counter, terms: Terms::default() }),
     }
 }
 
-/// Returns a counter that is usually small, and sometimes near `MAX_NUMBER` or `MAX_HINT_LEAD`.
+/// Returns a counter that is usually small, and sometimes near `MAX_COUNTER` or `MAX_HINT_LEAD`.
 fn random_counter(rng: &mut Rng) -> u64 {
     match rng.u8(..12) {
-        0 => MAX_NUMBER - rng.u64(..2),
-        1 => MAX_NUMBER + 1,
+        0 => MAX_COUNTER - rng.u64(..2),
+        1 => MAX_COUNTER + 1,
         2 => (1 << 32) + rng.u64(..4),
         _ => rng.u64(..8),
     }

@@ -275,13 +275,13 @@ impl<'r> System<'r> {
             return Ok(());
         }
         let same_slot = self.rng.bool();
-        let other_counter = if same_slot { own.number } else { own.record.high.unwrap_or(0) };
-        let mut other = Server::new(NodeState { lock: None, number: other_counter, ..own });
+        let other_counter = if same_slot { own.counter } else { own.record.high.unwrap_or(0) };
+        let mut other = Server::new(NodeState { lock: None, counter: other_counter, ..own });
         let grant = Operation::Acquire { owner: owner(MAX_ATTEMPTS), ttl: Ttl::MIN, hint: self.rng.u64(..9) };
         let _ = other.apply(grant, self.mutants);
         let own = &mut self.nodes[node].state;
         own.record = other.state.record;
-        own.number = if same_slot { other.state.number } else { own.number };
+        own.counter = if same_slot { other.state.counter } else { own.counter };
         self.record(TraceEvent::CountersRaised { node, after: self.nodes[node].clone() })
     }
 

@@ -8,7 +8,7 @@ use redfence_proto::node::NodeState;
 use redfence_proto::redlock::{Event, Operation, Reply};
 use redfence_proto::rejoin::{Command, Kind, Response};
 use redfence_proto::values::Record;
-use redfence_proto::{Owner, Quorum, Request, Stand};
+use redfence_proto::{Owner, Quorum, Request, Vote};
 
 use crate::attempts::has_won;
 use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
@@ -85,7 +85,8 @@ impl<'r> TokenRules<'r> {
                 .try_for_each(|(n, _)| self.step("end", &[("N", n)])),
             TraceEvent::KeyEvicted { node } => self.step("end", &[("N", index(node))]),
             TraceEvent::CountersRaised { node, ref after } => {
-                let (counter, high) = (to_i64(after.state.number), after.state.record.high.map_or(0, to_i64));
+                let (counter, high) =
+                    (to_i64(after.state.counter), after.state.record.high.map_or(0, to_i64));
                 self.step("neighbour", &[("N", index(node)), ("V", counter), ("H", high)])
             }
         }
@@ -121,7 +122,7 @@ impl<'r> TokenRules<'r> {
             ("epoch", run(epoch)),
             ("joining", i64::from(joining.is_some())),
             ("claim", run(joining)),
-            ("number", to_i64(state.number)),
+            ("number", to_i64(state.counter)),
             ("high", to_i64(high.unwrap_or(0))),
             ("locked", i64::from(state.lock.is_some())),
             ("key", state.lock.map_or(0, |(owner, _)| attempt(owner))),
@@ -137,7 +138,7 @@ impl<'r> TokenRules<'r> {
     /// Takes the step `wipe` or `distrust`: the node restarts with this state, and loses its vote.
     fn on_restart(&mut self, step: &'static str, n: i64, state: &NodeState) -> Result<(), String> {
         let [locked, key] = key_parameters(state);
-        let numbers = [("V", to_i64(state.number)), ("H", to_i64(state.record.high.unwrap_or(0)))];
+        let numbers = [("V", to_i64(state.counter)), ("H", to_i64(state.record.high.unwrap_or(0)))];
         self.step(step, &[("N", n), locked, key, numbers[0], numbers[1]])
     }
 
@@ -178,17 +179,17 @@ impl<'r> TokenRules<'r> {
         match (operation, reply) {
             (Operation::Acquire { owner, .. } | Operation::Restore { owner, .. }, Reply::Vote(vote)) => {
                 self.check_vote_epoch(n, vote)?;
-                let reported = to_i64(vote.number);
+                let reported = to_i64(vote.counter);
                 self.step("grant", &[("A", attempt(owner)), ("N", n), ("V", reported), ("H", high)])?;
             }
             (Operation::Confirm { owner, counter: requested }, Reply::Vote(vote)) => {
                 self.check_vote_epoch(n, vote)?;
                 // A node limits how far one request raises its counter, and replies with the value it
                 // reached.
-                let requested = to_i64(requested.min(vote.number));
+                let requested = to_i64(requested.min(vote.counter));
                 self.step("confirm", &[("A", attempt(owner)), ("N", n), ("V", requested), ("H", high)])?;
                 let kept = self.world.value("number", &[n]);
-                ensure(kept == to_i64(vote.number), || format!("tells {} and keeps {kept}", vote.number))?;
+                ensure(kept == to_i64(vote.counter), || format!("tells {} and keeps {kept}", vote.counter))?;
             }
             // Check that only the owner extends or deletes its key (R5). The token rules do not check that:
             // they let any client delete a key, and have no extension.
@@ -292,11 +293,11 @@ impl<'r> TokenRules<'r> {
         if let Some((owner, _)) = state.lock {
             ensure_equal("key", attempt(owner))?;
         }
-        ensure_equal("number", to_i64(state.number))?;
+        ensure_equal("number", to_i64(state.counter))?;
         ensure_equal("high", to_i64(high.unwrap_or(0)))
     }
 
-    fn check_vote_epoch(&self, node: i64, vote: Stand) -> Result<(), String> {
+    fn check_vote_epoch(&self, node: i64, vote: Vote) -> Result<(), String> {
         let is_in_epoch = self.world.value("empty", &[node]) == 0
             && self.runs.get(&vote.epoch) == Some(&self.world.value("epoch", &[node]));
         ensure(is_in_epoch, || format!("node {node} tells {vote:?} with an epoch that it is not in"))

@@ -47,7 +47,7 @@ fn votes(trace: &[TraceEvent], client: usize, token: u64) -> Vec<usize> {
             ..
         }) = *trace_event
             && matches!(from, Sender::Client(sender, Round::Grant | Round::Confirm) if sender == client)
-            && vote.number == token
+            && vote.counter == token
         {
             votes.entry(vote.epoch).or_default().insert(node, at);
         }

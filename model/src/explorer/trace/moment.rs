@@ -89,7 +89,7 @@ fn node(at: usize, model_node: &ModelNode, timed: bool) -> Node {
             attempt: u64::from(model_node.signer.attempt()),
             left,
         }),
-        number: u64::from(model_node.number),
+        number: u64::from(model_node.counter),
         largest: model_node.high.map_or(0, u64::from),
         epoch: (model_node.epoch > 0).then_some(u64::from(model_node.epoch)),
         joining: (model_node.joining > 0).then_some(u64::from(model_node.joining)),

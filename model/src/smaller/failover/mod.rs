@@ -167,13 +167,13 @@ impl FailoverModel {
     fn acquire(&self, state: &mut State, client: usize, server: usize) -> Option<Effect> {
         let (now, clock) = (state.now, state.clock());
         let node = &mut state.nodes[server];
-        join(node, Request::Greet { longest: TTL }, Mutants::NONE).ok()?;
+        join(node, Request::Handshake { longest: TTL }, Mutants::NONE).ok()?;
         if node.record.epoch.is_none()
             && *state.non_voting_since.get_or_insert(now) + TTL.as_duration() <= now
         {
             let terms = Terms { cluster: 1, nodes: 1, longest: TTL.as_millis(), trusts_restarts: false };
             join(node, Request::Claim { epoch: 2 }, Mutants::NONE).ok()?;
-            join(node, Request::Admit { epoch: 2, floor: clock.max(node.number), terms }, Mutants::NONE)
+            join(node, Request::Admit { epoch: 2, floor: clock.max(node.counter), terms }, Mutants::NONE)
                 .ok()?;
         }
         let hint = if self.sight == Sight::ClockBound { clock } else { 0 };
@@ -181,8 +181,8 @@ impl FailoverModel {
         let Reply::Vote(vote) = apply_to_state(node, grant, Mutants::NONE) else {
             return None;
         };
-        state.grants.push((client, vote.number));
-        Some(Effect::Lease { token: vote.number, until: valid_until(now, TTL, Drift::NONE) })
+        state.grants.push((client, vote.counter));
+        Some(Effect::Lease { token: vote.counter, until: valid_until(now, TTL, Drift::NONE) })
     }
 
     fn request(&self, state: &mut State, client: usize) -> Option<()> {

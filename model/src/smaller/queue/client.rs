@@ -1,6 +1,8 @@
 //! One contender: the shipped queue machine, and its requests in flight.
 
-use redfence_proto::queue::{AcquireFailure, Campaign, Config, Enqueued, Event, Fault, Input, Output};
+use redfence_proto::queue::{
+    AcquireFailure, Config, Enqueued, Event, Fault, Input, Output, QueuedAcquisition,
+};
 use redfence_proto::redlock::{LostReason, ReleaseOutcome};
 use redfence_proto::{FencingToken, Timestamp};
 
@@ -12,7 +14,7 @@ pub struct Client {
     /// The client's clock, in ticks.
     pub clock: u8,
     /// The state machine of the queued acquisition; `None` before it begins.
-    pub campaign: Option<Campaign>,
+    pub acquisition: Option<QueuedAcquisition>,
     /// The state of a request to enter or leave the queue.
     pub request: Request,
     /// The state of the wait to reach the head of the queue.
@@ -112,23 +114,23 @@ impl Client {
     pub(super) fn begin(&mut self, config: &Config, clock: u8, before: Option<FencingToken>) {
         (self.clock, self.before) = (clock, before);
         let mut outputs = Vec::new();
-        self.campaign = Some(Campaign::new(config, timestamp(clock), &mut outputs));
+        self.acquisition = Some(QueuedAcquisition::new(config, timestamp(clock), &mut outputs));
         self.apply_outputs(&outputs);
     }
 
     /// Whether the client has begun, and has neither finished nor crashed.
     pub fn is_running(&self) -> bool {
-        self.campaign.as_ref().is_some_and(|acquisition| !acquisition.is_done()) && !self.is_dead
+        self.acquisition.as_ref().is_some_and(|acquisition| !acquisition.is_done()) && !self.is_dead
     }
 
     /// Whether the acquisition has begun.
     pub fn has_begun(&self) -> bool {
-        self.campaign.is_some()
+        self.acquisition.is_some()
     }
 
     /// Whether the state machine has finished.
     pub fn is_done(&self) -> bool {
-        self.campaign.as_ref().is_some_and(|acquisition| acquisition.is_done())
+        self.acquisition.as_ref().is_some_and(|acquisition| acquisition.is_done())
     }
 
     /// Whether an abandoned request to enter the queue may still arrive.
@@ -138,7 +140,7 @@ impl Client {
 
     /// Whether the state machine's timer is due.
     pub(super) fn is_due(&self, config: &Config) -> bool {
-        self.campaign
+        self.acquisition
             .as_ref()
             .and_then(|acquisition| acquisition.poll_timeout(config))
             .is_some_and(|due| due <= timestamp(self.clock))
@@ -165,7 +167,7 @@ impl Client {
 
     /// The lease's deadline, according to the state machine.
     pub(super) fn valid_until(&self) -> Option<Timestamp> {
-        self.campaign.as_ref().and_then(|acquisition| acquisition.held()).map(|(_, until)| until)
+        self.acquisition.as_ref().and_then(|acquisition| acquisition.held()).map(|(_, until)| until)
     }
 
     /// Advances the client's clock by one tick.
@@ -200,7 +202,7 @@ impl Client {
         let gone = Err(Fault::Gone);
         self.heard_gone |=
             input == Input::Gone || matches!(input, Input::Renewed { answer, .. } if answer == gone);
-        let Some(acquisition) = &mut self.campaign else { return };
+        let Some(acquisition) = &mut self.acquisition else { return };
         let mut outputs = Vec::new();
         acquisition.handle(config, timestamp(self.clock), input, &mut outputs);
         self.apply_outputs(&outputs);

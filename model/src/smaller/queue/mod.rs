@@ -1,6 +1,6 @@
 //! The lock on etcd and ZooKeeper: the shipped queue machine, with an abstract service.
 //!
-//! Each client runs one queued acquisition, a [`redfence_proto::queue::Campaign`]. The service keeps entries
+//! Each client runs one [`redfence_proto::queue::QueuedAcquisition`]. The service keeps entries
 //! with increasing sequence numbers. An entry expires one TTL after its last keep-alive, and watches report
 //! its removal. As a consensus service, it executes requests one at a time and loses no data. Its timing is
 //! unreliable: an entry can expire arbitrarily late, and in some scenarios early.

@@ -170,7 +170,7 @@ fn is_stranded<const C: usize>(world: &Contenders<C>, state: &State<C>, client_i
         Turn::Missed => waits && !world.settings().polls,
         Turn::None => {
             let wakes =
-                client.campaign.as_ref().and_then(|acquisition| acquisition.poll_timeout(world.config()));
+                client.acquisition.as_ref().and_then(|acquisition| acquisition.poll_timeout(world.config()));
             waits && wakes.is_none()
         }
         Turn::Looking | Turn::Looked(_) | Turn::Watching(_) => false,

@@ -13,7 +13,7 @@ pub(crate) mod scenarios;
 
 use redfence_proto::FencingToken;
 use redfence_proto::memory::fencing::{
-    self, Conditions, Fencing, LockToken, Mark, Participant, Reading, Refusal,
+    self, Conditions, Fencing, HighWaterMark, LockToken, Participant, Reading, Refusal,
 };
 use redfence_proto::redlock::invariants;
 use stateright::{Model, Property};
@@ -189,7 +189,8 @@ impl TwoLocksModel {
         (state.holders[who].base_version, state.holders[who].wrote) = (Some(state.version), true);
         state.fencing.note_write_at(state.version, self.fence(who));
         if self.has_mutant(Mutant::NoStaleFlag) {
-            let marks = state.fencing.marks().iter().map(|mark| Mark { stale: false, ..mark.clone() });
+            let marks =
+                state.fencing.marks().iter().map(|mark| HighWaterMark { stale: false, ..mark.clone() });
             state.fencing = Fencing::new(marks.collect(), None);
         }
     }

@@ -155,7 +155,7 @@ impl Setting {
                 return word_for(&FENCES, guard);
             }
             (Self::Counters, _) => {
-                let counters = settings.numbers.iter().take(settings.nodes).map(u8::to_string);
+                let counters = settings.counters.iter().take(settings.nodes).map(u8::to_string);
                 return Some(counters.collect::<Vec<_>>().join(","));
             }
             (Self::Fault(fault), _) => settings.faults.counts()[fault as usize],
@@ -172,7 +172,7 @@ impl Setting {
     /// Changes the setting. The error says why `text` is refused.
     pub(super) fn set(self, settings: &mut Settings, text: &str) -> Result<(), String> {
         if self == Self::Counters {
-            settings.numbers = parse_counters(text)?;
+            settings.counters = parse_counters(text)?;
             return Ok(());
         }
         let value = self.parse(text)?;

@@ -30,7 +30,7 @@ pub(super) fn validate(base: &Settings, settings: &Settings) -> Result<(), Strin
             return Err(format!("{name} is {ticks}, and must be less than the TTL: at most {}", ttl - 1));
         }
     }
-    if settings.numbers != base.numbers && settings.numbers[nodes..].iter().any(|counter| *counter > 0) {
+    if settings.counters != base.counters && settings.counters[nodes..].iter().any(|counter| *counter > 0) {
         return Err(format!("counters: there are only {nodes} nodes"));
     }
     let checks_tokens = matches!(settings.workload, Workload::Update(Guard::Writes | Guard::ReadsAndWrites));

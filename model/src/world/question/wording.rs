@@ -43,7 +43,7 @@ fn phrase(setting: Setting, settings: &Settings) -> Option<String> {
             Workload::Update(Guard::Writes) => Some("a fence on writes only".to_owned()),
             _ => None,
         },
-        (Setting::Counters, _) if settings.numbers.iter().any(|counter| *counter > 0) => {
+        (Setting::Counters, _) if settings.counters.iter().any(|counter| *counter > 0) => {
             Some(format!("counters that begin at {}", setting.get(settings)?))
         }
         (Setting::Attempts, _) => Some(format!("{} each", count(settings.attempts, "attempt"))),

@@ -169,12 +169,13 @@ pub fn replayed(settings: &Settings) -> trace::Settings {
 
 /// The name and value of each search bound.
 pub fn bounds(settings: &Settings) -> Vec<(&'static str, String)> {
-    let numbers = settings.numbers[..settings.nodes].iter().map(u8::to_string).collect::<Vec<_>>().join(",");
+    let counters =
+        settings.counters[..settings.nodes].iter().map(u8::to_string).collect::<Vec<_>>().join(",");
     vec![
         ("nodes", settings.nodes.to_string()),
         ("clients", settings.clients.to_string()),
         ("attempts_per_client", settings.attempts.to_string()),
-        ("numbers", numbers),
+        ("numbers", counters),
         (
             "left_out",
             match settings.reduction {

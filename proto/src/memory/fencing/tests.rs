@@ -111,7 +111,7 @@ fn all_small_states() -> Vec<Fencing> {
                 let token = FencingToken::from_wire(1 + choice % 2);
                 let stale = choice / 2 % 2 == 1 && !lock.is_empty();
                 let mut with_mark = state.clone();
-                with_mark.marks.push(Mark { lock: lock.to_owned(), token, stale });
+                with_mark.marks.push(HighWaterMark { lock: lock.to_owned(), token, stale });
                 with_mark.read_versions.extend((choice >= 4).then(|| (lock.to_owned(), choice / 4)));
                 states.push(with_mark);
             }

@@ -60,8 +60,8 @@ pub(super) fn may_confirm<S: Store>(
 pub(super) fn granted_counter<S: Store>(mutant: Mutant, store: &S, hint: u64) -> Option<u64> {
     match mutant {
         Mutant::NumberEndsWithKey => Some(next_counter(0, hint)),
-        Mutant::GrantDoesNotRaise => Some(store.number()),
-        Mutant::HintNotAbove if hint > 0 && hint == store.number() => Some(hint),
+        Mutant::GrantDoesNotRaise => Some(store.counter()),
+        Mutant::HintNotAbove if hint > 0 && hint == store.counter() => Some(hint),
         Mutant::HintAssigned if hint > 0 => Some(hint),
         _ => None,
     }
@@ -73,14 +73,14 @@ pub(super) fn write_back<S: Store>(
     record: Record,
     requested: u64,
 ) -> Option<u64> {
-    let raised = confirmed_counter(store.number(), requested);
+    let raised = confirmed_counter(store.counter(), requested);
     match mutant {
-        Mutant::ConfirmLowers if requested != store.number() => {
+        Mutant::ConfirmLowers if requested != store.counter() => {
             raise_counter(store, record, requested, Mutants::only(mutant));
             Some(requested)
         }
-        Mutant::ConfirmForgetsHigh if raised != store.number() => {
-            store.set_number(raised);
+        Mutant::ConfirmForgetsHigh if raised != store.counter() => {
+            store.set_counter(raised);
             Some(raised)
         }
         Mutant::ConfirmDoesNotRaise => Some(raised),

@@ -4,21 +4,21 @@ use super::{AcquirePhase, validity_end};
 use crate::mutant::Mutant;
 use crate::redlock::keys::KeyTracker;
 use crate::redlock::{AcquireFailure, Config, Reply};
-use crate::values::Stand;
+use crate::values::Vote;
 use crate::values::time::Timestamp;
 
 pub(super) fn winning_vote<const MAX: usize>(
     mutant: Mutant,
     phase: &AcquirePhase<MAX>,
     config: &Config,
-) -> Option<Option<Stand>> {
+) -> Option<Option<Vote>> {
     let confirmed = phase.confirm_counter;
     let needed = match mutant {
         Mutant::FastPathMinority if confirmed == 0 => config.quorum.needed() - 1,
         Mutant::ConfirmMinority if confirmed > 0 => config.quorum.needed() - 1,
         Mutant::MajorityOfAnswers => (phase.votes().count() + phase.taken.len()) / 2 + 1,
         Mutant::NoWriteBack => {
-            let largest = phase.votes().max_by_key(|vote| vote.number);
+            let largest = phase.votes().max_by_key(|vote| vote.counter);
             return Some(largest.filter(|_| config.quorum.is_reached_by(phase.votes().count())));
         }
         Mutant::NumbersMayDiffer
@@ -27,15 +27,15 @@ pub(super) fn winning_vote<const MAX: usize>(
         | Mutant::SmallerConfirms => config.quorum.needed(),
         _ => return None,
     };
-    let is_mistaken_for = |vote: &Stand, other: &Stand| match mutant {
-        Mutant::NumbersMayDiffer => vote.number + 1 == other.number,
-        Mutant::EpochIgnored => vote.number == other.number,
-        Mutant::LargerConfirms => vote.number == confirmed && vote.number < other.number,
-        Mutant::SmallerConfirms => vote.number == confirmed && vote.number > other.number,
+    let is_mistaken_for = |vote: &Vote, other: &Vote| match mutant {
+        Mutant::NumbersMayDiffer => vote.counter + 1 == other.counter,
+        Mutant::EpochIgnored => vote.counter == other.counter,
+        Mutant::LargerConfirms => vote.counter == confirmed && vote.counter < other.counter,
+        Mutant::SmallerConfirms => vote.counter == confirmed && vote.counter > other.counter,
         _ => false,
     };
     let support =
-        |vote: &Stand| phase.votes().filter(|other| other == vote || is_mistaken_for(vote, other)).count();
+        |vote: &Vote| phase.votes().filter(|other| other == vote || is_mistaken_for(vote, other)).count();
     Some(phase.votes().find(|vote| support(vote) >= needed))
 }
 
@@ -62,10 +62,10 @@ pub(super) fn counter_to_confirm(mutant: Mutant) -> Option<Option<u64>> {
     (mutant == Mutant::NeverConfirms).then_some(None)
 }
 
-pub(super) fn vote_in(mutant: Mutant, reply: Reply) -> Option<Option<Stand>> {
+pub(super) fn vote_in(mutant: Mutant, reply: Reply) -> Option<Option<Vote>> {
     match reply {
         Reply::Vote(vote) if confirms_any_epoch(mutant) => Some(Some(vote)),
-        Reply::Unknown if mutant == Mutant::UnknownIsGrant => Some(Some(Stand::CLASSIC)),
+        Reply::Unknown if mutant == Mutant::UnknownIsGrant => Some(Some(Vote::CLASSIC)),
         _ => None,
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;
 
-use redfence_testing::CampaignReplay;
+use redfence_testing::QueuedAcquisitionReplay;
 use tokio::time::Instant;
 
 use super::process::{Process, micros};
@@ -18,7 +18,7 @@ use crate::proto::{FencingToken, Owner, Timestamp};
 #[derive(Debug)]
 pub(super) struct Checker {
     begun: Instant,
-    replay: CampaignReplay,
+    replay: QueuedAcquisitionReplay,
     log: Mutex<Vec<(Timestamp, Owner, Recorded)>>,
     writes: Mutex<Vec<Write>>,
 }
@@ -52,7 +52,12 @@ struct Holder {
 
 impl Checker {
     pub(super) fn new(begun: Instant) -> Self {
-        Self { begun, replay: CampaignReplay::default(), log: Mutex::default(), writes: Mutex::default() }
+        Self {
+            begun,
+            replay: QueuedAcquisitionReplay::default(),
+            log: Mutex::default(),
+            writes: Mutex::default(),
+        }
     }
 
     fn add(&self, owner: Owner, recorded: Recorded) {

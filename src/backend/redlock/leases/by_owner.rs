@@ -131,7 +131,7 @@ impl Redlock {
 
     /// Releases a portable lease. `token` is passed on to waiters as a hint.
     pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> ReleaseReport {
-        let notice = ReleaseNotice { best: token };
+        let notice = ReleaseNotice { max_counter: token };
         self.end(lock_name, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
     }
 

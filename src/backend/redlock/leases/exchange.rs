@@ -102,7 +102,7 @@ impl Exchange {
         if begins_round(self.counting.0, round) {
             self.counting = (round, self.cluster.identities.departures());
         }
-        let notice = self.notice.unwrap_or_else(|| ReleaseNotice { best: self.session.best() });
+        let notice = self.notice.unwrap_or_else(|| ReleaseNotice { max_counter: self.session.max_counter() });
         // A holder that restores its key does not queue.
         let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
         self.latest_id.serial = self.latest_id.serial.wrapping_add(1);

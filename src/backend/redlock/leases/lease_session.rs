@@ -298,7 +298,7 @@ impl LeaseSession {
         let is_new = |node: &NodeId| cluster.nodes[node.index()].epoch().is_new(self.start);
         if round == Round::Release
             && session.asks_for_new_epoch(config)
-            && let Some(node) = session.signed().iter().find(is_new)
+            && let Some(node) = session.nodes_that_had_key().iter().find(is_new)
         {
             self.input(Input::NewEpoch(node));
         }
@@ -571,13 +571,13 @@ impl LeaseSession {
     }
 
     fn finish_attempt(&mut self, result: AttemptResult, outbox: &mut Outbox) {
-        let (context, slot, best) =
-            (&self.exchange.cluster.context, self.exchange.keys.slot, self.exchange.session.best());
+        let (context, slot, max_counter) =
+            (&self.exchange.cluster.context, self.exchange.keys.slot, self.exchange.session.max_counter());
         if result.is_ok() {
-            context.counters.learn(slot, best);
-            context.counter_bound.fetch_max(best, Ordering::Relaxed);
+            context.counters.learn(slot, max_counter);
+            context.counter_bound.fetch_max(max_counter, Ordering::Relaxed);
         } else {
-            context.counters.learn_from_competitor(slot, best);
+            context.counters.learn_from_competitor(slot, max_counter);
         }
         // If the caller is gone, it has dropped its handle, which releases the lease.
         outbox.woken += usize::from(

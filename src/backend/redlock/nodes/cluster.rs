@@ -16,7 +16,7 @@ use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::connection::patience::Wait;
 use crate::proto::primitives::semaphore::{channel_name, parse_permit};
 use crate::proto::rejoin::{self, Plan, Start, Survey};
-use crate::proto::values::MAX_NUMBER;
+use crate::proto::values::MAX_COUNTER;
 use crate::proto::{NodeId, NodeSet, Ttl};
 
 /// The first pause of a rejoin that finds another client's rejoin in progress, before jitter is applied.
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// A random number above zero that a Lua double holds exactly.
     pub(crate) fn fresh_id(&self) -> u64 {
-        (self.entropy.owner().to_bits() as u64 & MAX_NUMBER).max(1)
+        (self.entropy.owner().to_bits() as u64 & MAX_COUNTER).max(1)
     }
 
     /// The options of an automatic rejoin.

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::proto::node::keys::Slot;
-use crate::proto::values::MAX_NUMBER;
+use crate::proto::values::MAX_COUNTER;
 
 /// Added to a competing client's counter. With less, simultaneous attempts need a confirm round more often;
 /// more does not help.
@@ -38,7 +38,7 @@ impl Counters {
     }
 
     pub(crate) fn learn(&self, slot: Slot, counter: u64) {
-        if counter < MAX_NUMBER {
+        if counter < MAX_COUNTER {
             self.0[slot.index()].fetch_max(counter, Ordering::Relaxed);
         }
     }

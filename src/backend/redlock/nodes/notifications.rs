@@ -131,7 +131,7 @@ impl Notifications {
             let Some((slot, inputs)) = state.waiters.get(&serial) else { return };
             // Only redfence's notices include a counter. Other Redlock clients publish other text, or none.
             if let Some(release) = ReleaseNotice::read(detail) {
-                counters.learn_from_competitor(*slot, release.best);
+                counters.learn_from_competitor(*slot, release.max_counter);
             }
             let _ = inputs.send(input);
         };

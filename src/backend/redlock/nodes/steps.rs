@@ -160,25 +160,29 @@ impl Node {
     }
 
     fn decode(&self, (quarantine, next, entries): RawPage) -> Result<Page, NodeError> {
-        let entry = |(key, value, life): (String, String, u64)| match self.context.layout.ended_owner(&key) {
+        let entry = |(key, value, remaining_ttl): (String, String, u64)| match self
+            .context
+            .layout
+            .ended_owner(&key)
+        {
             Some(owner) => {
                 let ending =
                     if value == Ending::Released.as_str() { Ending::Released } else { Ending::Broken };
-                Ok(Entry { kind: Kind::Tombstone(ending), owner, life })
+                Ok(Entry { kind: Kind::Tombstone(ending), owner, remaining_ttl })
             }
             None => match value.parse() {
-                Ok(owner) => Ok(Entry { kind: Kind::Lease(key), owner, life }),
+                Ok(owner) => Ok(Entry { kind: Kind::Lease(key), owner, remaining_ttl }),
                 Err(_) => Err(NodeError::Damaged(format!("the index lists {key}, which is no lease"))),
             },
         };
         Ok(Page { entries: entries.into_iter().map(entry).collect::<Result<_, _>>()?, next, quarantine })
     }
 
-    fn encode(&self, Entry { kind, owner, life }: Entry) -> (String, String, u64) {
+    fn encode(&self, Entry { kind, owner, remaining_ttl }: Entry) -> (String, String, u64) {
         match kind {
-            Kind::Lease(key) => (key, owner.to_string(), life),
+            Kind::Lease(key) => (key, owner.to_string(), remaining_ttl),
             Kind::Tombstone(ending) => {
-                (self.context.layout.tombstone(owner), ending.as_str().to_owned(), life)
+                (self.context.layout.tombstone(owner), ending.as_str().to_owned(), remaining_ttl)
             }
         }
     }
@@ -195,7 +199,7 @@ fn join_step(request: Request, seating: Option<Seating>) -> (&'static str, Vec<S
             let restarts = if terms.trusts_restarts { TRUSTED } else { "checked" };
             ("admit", vec![epoch, floor, terms.cluster, terms.nodes.into(), terms.longest], Some(restarts))
         }
-        Request::Greet { .. } => ("greet", Vec::new(), None),
+        Request::Handshake { .. } => ("greet", Vec::new(), None),
     };
     let seating = seating.map_or_else(String::new, |seating| seating.to_string());
     (name, numbers.iter().map(u64::to_string).chain(restarts.map(str::to_owned)).chain([seating]).collect())

@@ -26,7 +26,7 @@ use crate::spans;
 #[non_exhaustive]
 pub enum JoinStep {
     /// Probes all nodes.
-    Look,
+    Probe,
     /// Claims these non-voting nodes for this rejoin.
     Claim(NodeSet),
     /// Waits this long for a quarantine to end.
@@ -87,7 +87,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
         on_step: F,
         on_seen: G,
     ) -> (JoinOutcome, Self) {
-        let ((series, newcomers, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
+        let ((series, newcomers, stand_ins, refused), reported) = (Default::default(), JoinStep::Probe);
         let mut runs = Self {
             cluster,
             join_options,
@@ -108,7 +108,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     }
 
     async fn finish(&mut self) -> JoinOutcome {
-        (self.on_step)(JoinStep::Look);
+        (self.on_step)(JoinStep::Probe);
         loop {
             let outcome = self.run().await;
             if let Some(achieved) = self.series.confirmed_by(outcome) {
@@ -294,9 +294,9 @@ fn execute(
 /// resumed a term does not know the value, and so cannot write it again.
 fn copy_leader_values(cluster: &Cluster, target: NodeId, entries: &[Entry]) {
     let target = NodeSet::from_iter([target]);
-    for Entry { kind, owner, life } in entries {
-        if matches!(kind, Kind::Lease(_)) && *life > 0 && Role::Leader.is_recorded_in(*owner) {
-            cluster.copy_label(*owner, *life, cluster.quorum.all().without(target), target);
+    for Entry { kind, owner, remaining_ttl } in entries {
+        if matches!(kind, Kind::Lease(_)) && *remaining_ttl > 0 && Role::Leader.is_recorded_in(*owner) {
+            cluster.copy_label(*owner, *remaining_ttl, cluster.quorum.all().without(target), target);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::lease::report::NodeAnswer;
 use crate::proto::node::lua::Script;
 use crate::proto::redlock::batch::{DECLINED, usual};
 use crate::proto::redlock::{Operation, Reply};
-use crate::proto::{Stand, Ttl};
+use crate::proto::{Ttl, Vote};
 
 /// What the members of a batch have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -87,14 +87,14 @@ pub(super) fn outcomes<'a>(
         _ => None,
     };
     let last = usize::try_from(listed.iter().try_fold(0, in_order)?).ok()?;
-    let number = hint(members);
+    let counter = hint(members);
     let outcome = move |(index, member): (i64, &Arc<SessionRequest>)| match listed {
         [[Value::Int(at), reply], later @ ..] if *at == index => {
             listed = later;
             if *reply == Value::Int(DECLINED) { Outcome::Declined } else { Outcome::Reply(reply) }
         }
         _ => Outcome::Usual(match usual(member.operation, epoch) {
-            _ if member.is_acquisition() => granted(Stand { number, epoch }),
+            _ if member.is_acquisition() => granted(Vote { counter, epoch }),
             Some(reply @ Reply::Held { .. }) => Answer::new(reply, NodeAnswer::Extended),
             _ => Answer::new(Reply::Released, NodeAnswer::Released),
         }),
@@ -132,7 +132,7 @@ mod tests {
             let epoch = Value::BulkString(b"7".to_vec());
             let reply =
                 Value::Array([epoch].into_iter().chain(listed.iter().copied().map(Value::Int)).collect());
-            let mine = Reply::Vote(Stand { number: 5, epoch: 7 });
+            let mine = Reply::Vote(Vote { counter: 5, epoch: 7 });
             let is_granted = |outcome| matches!(outcome, Outcome::Usual(answer) if answer.reply == mine);
             outcomes(&members, &reply).map(|outcomes| outcomes.map(is_granted).collect::<Vec<_>>())
         };

@@ -41,20 +41,20 @@ impl Precedence {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ReleaseNotice {
     /// The largest counter that the releasing client has seen.
-    pub(crate) best: u64,
+    pub(crate) max_counter: u64,
 }
 
 impl fmt::Display for ReleaseNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The second number has no meaning, but clients of 0.8.0 ignore a notice without it.
-        write!(f, "{} 0", self.best)
+        write!(f, "{} 0", self.max_counter)
     }
 }
 
 impl ReleaseNotice {
     pub(crate) fn read(text: &str) -> Option<Self> {
-        let (best, second) = text.split_once(' ')?;
+        let (max_counter, second) = text.split_once(' ')?;
         second.parse::<u32>().ok()?;
-        Some(Self { best: best.parse().ok()? })
+        Some(Self { max_counter: max_counter.parse().ok()? })
     }
 }

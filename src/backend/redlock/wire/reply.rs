@@ -10,7 +10,7 @@ use crate::backend::redlock::transport::Connection;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::net::redis_error::explain;
-use crate::proto::Stand;
+use crate::proto::Vote;
 use crate::proto::connection::lane::{Effect, Outcome};
 use crate::proto::node::keys::NODE_RECORD;
 use crate::proto::node::lua::Script;
@@ -99,7 +99,7 @@ pub(crate) async fn inspect(
         }
         answer => answer?,
     };
-    let Some([holder, Value::Int(left), number]) = value.as_sequence() else {
+    let Some([holder, Value::Int(left), counter]) = value.as_sequence() else {
         return Ok(Err(unexpected_reply(&value)));
     };
     // Every Redlock client sets a TTL, so a key without one is a lock only if redfence generated its value.
@@ -109,7 +109,7 @@ pub(crate) async fn inspect(
     Ok(Ok(Inspection {
         holder: text(holder).map(str::to_owned),
         remaining: u64::try_from(*left).ok().map(Duration::from_millis),
-        number: text(number).and_then(|text| text.parse().ok()),
+        counter: text(counter).and_then(|text| text.parse().ok()),
         ..Inspection::free()
     }))
 }
@@ -156,8 +156,8 @@ pub(crate) async fn explain_wrong_type(
     }
 }
 
-pub(super) fn granted(vote: Stand) -> Answer {
-    Answer::new(Reply::Vote(vote), NodeAnswer::Granted { number: vote.number })
+pub(super) fn granted(vote: Vote) -> Answer {
+    Answer::new(Reply::Vote(vote), NodeAnswer::Granted { counter: vote.counter })
 }
 
 /// Whether an acquisition found the key set under its own owner.
@@ -179,7 +179,7 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
     let is_release = matches!(operation, Operation::Release { .. } | Operation::End { .. });
     let (reply, answer) = match value {
         Value::Okay if matches!(operation, Operation::AcquireClassic { .. }) => {
-            return Some(granted(Stand::CLASSIC));
+            return Some(granted(Vote::CLASSIC));
         }
         Value::BulkString(_) => {
             // The number is a counter or a remaining TTL, depending on the script. 0 means none.
@@ -194,7 +194,7 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
                 Operation::Renew { .. } => (held, NodeAnswer::Extended),
                 Operation::End { .. } if number > 0 => (ended, NodeAnswer::Released),
                 Operation::End { .. } => (ended, NodeAnswer::NotMine),
-                _ => return Some(granted(Stand { number, epoch })),
+                _ => return Some(granted(Vote { counter: number, epoch })),
             }
         }
         Value::Int(1) if is_release => (Reply::Released, NodeAnswer::Released),
@@ -211,8 +211,8 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
             {
                 (Reply::Taken { counter: 0 }, NodeAnswer::NotMine)
             }
-            [Value::Int(0), Value::Int(number), Value::Int(left), _] => {
-                return Some(taken(u64::try_from(*number).ok()?, *left));
+            [Value::Int(0), Value::Int(counter), Value::Int(left), _] => {
+                return Some(taken(u64::try_from(*counter).ok()?, *left));
             }
             [Value::Int(0)] if matches!(operation, Operation::Acquire { .. } | Operation::Restore { .. }) => {
                 (Reply::Tombstone, NodeAnswer::NotMine)

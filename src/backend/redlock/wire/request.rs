@@ -20,7 +20,7 @@ use crate::proto::node::lua::Script;
 use crate::proto::redlock::{Operation, Reply};
 use crate::proto::values::Tombstone;
 use crate::proto::values::tally::MAX_NODES;
-use crate::proto::{NodeId, Stand, Ttl};
+use crate::proto::{NodeId, Ttl, Vote};
 
 /// Identifies a request by its session and its serial number there, from 1.
 #[derive(Clone, Copy, Debug)]
@@ -216,7 +216,7 @@ impl SessionRequest {
         match self.operation {
             // An earlier grant or a rejoin has set the key. That is no vote.
             Operation::Restore { .. } if has_own_key(value) => {
-                Some(Answer { reply: Reply::Unknown, ..granted(Stand::CLASSIC) })
+                Some(Answer { reply: Reply::Unknown, ..granted(Vote::CLASSIC) })
             }
             _ if again && (is_taken || has_own_key(value)) => Some(Answer::lost_reply()),
             _ if is_taken || matches!(value, Value::ServerError(_)) => None,

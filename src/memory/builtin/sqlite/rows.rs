@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redfence_proto::memory::fencing::{Mark, Needed};
+use redfence_proto::memory::fencing::{HighWaterMark, Needed};
 use rusqlite::{Connection, OptionalExtension, Row, ToSql, params};
 
 use super::fault::JobError;
@@ -108,7 +108,7 @@ impl SqliteTables<'_> {
         );
         self.all(&sql, params, |row| {
             let token = FencingToken::from_wire(unsigned(row, 1)?);
-            let mark = Mark { lock: row.get(0)?, token, stale: row.get(2)? };
+            let mark = HighWaterMark { lock: row.get(0)?, token, stale: row.get(2)? };
             Ok(RecordedToken { mark, read_version: row.get::<_, Option<i64>>(3)?.map(i64::cast_unsigned) })
         })
     }

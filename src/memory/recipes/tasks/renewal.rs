@@ -1,6 +1,6 @@
 //! Renews one claim in the background.
 //!
-//! [`Campaign`], the state machine of a queued acquisition on PostgreSQL, etcd or ZooKeeper, decides when to
+//! [`QueuedAcquisition`], the state machine of a lock on PostgreSQL, etcd or ZooKeeper, decides when to
 //! renew and when the claim is lost. It sees the claim as a queue entry that is first in its queue.
 
 use std::future::pending;
@@ -16,7 +16,7 @@ use crate::lease::{DriverLease, Lease};
 use crate::memory::store::fault::with_causes;
 use crate::proto::mutant::Mutants;
 use crate::proto::queue::{
-    AcquireFailure, Campaign, Config, Enqueued, Event, Fault, Input, Liveness, Output, WaitMode,
+    AcquireFailure, Config, Enqueued, Event, Fault, Input, Liveness, Output, QueuedAcquisition, WaitMode,
 };
 use crate::proto::redlock::{AutoExtend, LostReason};
 use crate::proto::{Drift, FencingToken, Owner, Timestamp, Ttl};
@@ -27,7 +27,7 @@ pub(super) struct Renewal {
     claim: Claim,
     ttl: Duration,
     config: Config,
-    acquisition: Campaign,
+    acquisition: QueuedAcquisition,
     outputs: Vec<Output>,
     /// The extension in flight, and when it was sent.
     request: Option<(Timestamp, BoxFuture<'static, Result<(), TaskError>>)>,
@@ -59,7 +59,7 @@ impl Renewal {
             mutants: Mutants::default(),
         };
         let mut outputs = Vec::new();
-        let acquisition = Campaign::new(&config, sent_at, &mut outputs);
+        let acquisition = QueuedAcquisition::new(&config, sent_at, &mut outputs);
         let token = FencingToken::from_wire(claim.number.into());
         let claim = Claim { task: claim.task.clone(), payload: Vec::new(), number: claim.number };
         let mut renewal =

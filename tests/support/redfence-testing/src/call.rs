@@ -130,7 +130,7 @@ fn parse_lock_operation(script: Script, argv: &[&str]) -> Option<Operation> {
 fn parse_node_call(argv: &[&str]) -> Option<NodeCall> {
     Some(NodeCall::Join(match *argv {
         ["peek"] | ["peek", "history"] => return Some(NodeCall::ReadOnlyHandshake),
-        [_] | [_, "history"] => Request::Greet { longest: Ttl::MIN },
+        [_] | [_, "history"] => Request::Handshake { longest: Ttl::MIN },
         [_, "claim", epoch, ..] => Request::Claim { epoch: parse_number(epoch)? },
         [_, "begin", epoch, ..] => Request::Begin { epoch: parse_number(epoch)? },
         [_, "raise", from, epoch, ..] => {
@@ -171,5 +171,5 @@ fn parse_entry(words: &[&str]) -> Option<Entry> {
         Some(owner) => (Kind::Tombstone(parse_ending(value)?), owner),
         None => (Kind::Lease(key.to_owned()), value),
     };
-    Some(Entry { kind, owner: owner.parse().ok()?, life: parse_number(ttl_millis)? })
+    Some(Entry { kind, owner: owner.parse().ok()?, remaining_ttl: parse_number(ttl_millis)? })
 }

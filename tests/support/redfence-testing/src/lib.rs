@@ -56,7 +56,7 @@ pub use redis_binary::{redis_binary, require_redis};
 #[cfg(feature = "servers")]
 pub use registry::Variant;
 #[cfg(feature = "servers")]
-pub use replay::CampaignReplay;
+pub use replay::QueuedAcquisitionReplay;
 #[cfg(feature = "servers")]
 pub use runner::{conclude_live, run_live, run_live_at_once};
 #[cfg(all(unix, feature = "servers"))]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use redfence_proto::queue::{Campaign, Config, Input, Output};
+use redfence_proto::queue::{Config, Input, Output, QueuedAcquisition};
 use redfence_proto::{Owner, Timestamp};
 
 /// Feeds the recorded inputs of each queued acquisition to a new state machine, and compares the outputs.
@@ -11,11 +11,11 @@ use redfence_proto::{Owner, Timestamp};
 /// Each test wraps this in its own `Recorder`. This crate cannot implement that trait for everyone, because
 /// the unit tests of `redfence` compile a separate copy of it.
 #[derive(Debug, Default)]
-pub struct CampaignReplay(Mutex<ReplayState>);
+pub struct QueuedAcquisitionReplay(Mutex<ReplayState>);
 
 #[derive(Debug, Default)]
 struct ReplayState {
-    machines: BTreeMap<Owner, (Campaign, Config)>,
+    machines: BTreeMap<Owner, (QueuedAcquisition, Config)>,
     /// The outputs of each machine's latest step, until they are compared with the recorded ones.
     pending_outputs: BTreeMap<Owner, Vec<Output>>,
     inputs: usize,
@@ -31,12 +31,12 @@ impl ReplayState {
     }
 }
 
-impl CampaignReplay {
+impl QueuedAcquisitionReplay {
     /// Starts the replay of a queued acquisition.
     pub fn start(&self, owner: Owner, config: &Config, now: Timestamp) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut outputs = Vec::new();
-        let machine = Campaign::new(config, now, &mut outputs);
+        let machine = QueuedAcquisition::new(config, now, &mut outputs);
         state.machines.insert(owner, (machine, *config));
         state.pending_outputs.insert(owner, outputs);
     }

@@ -22,20 +22,20 @@ impl Store for ReferenceNode {
         self.0.replace_record(record, floor);
     }
 
-    fn is_of_another_life(&self) -> bool {
-        self.0.is_of_another_life()
+    fn is_of_another_incarnation(&self) -> bool {
+        self.0.is_of_another_incarnation()
     }
 
-    fn sign_life(&mut self) {
-        self.0.sign_life();
+    fn record_incarnation(&mut self) {
+        self.0.record_incarnation();
     }
 
-    fn number(&self) -> u64 {
-        self.0.number()
+    fn counter(&self) -> u64 {
+        self.0.counter()
     }
 
-    fn set_number(&mut self, counter: u64) {
-        self.0.set_number(counter);
+    fn set_counter(&mut self, counter: u64) {
+        self.0.set_counter(counter);
     }
 
     fn is_locked(&self) -> bool {

@@ -24,8 +24,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     pub(super) fn begin(&mut self, id: u8, hint: u8, slow: u8) {
         let before = self.state.largest_token();
         let client = &mut self.state.clients[usize::from(id)];
-        let seen = client.session.as_ref().map_or(0, |session| to_u8(session.best()));
-        client.best = client.best.max(seen);
+        let seen = client.session.as_ref().map_or(0, |session| to_u8(session.max_counter()));
+        client.max_counter = client.max_counter.max(seen);
         client.attempt += 1;
         client.clock = -slow.cast_signed();
         client.app = App::Waiting;

@@ -57,7 +57,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.spend_fault(Fault::Wipe);
         let at = usize::from(node);
         let lost = self.state.nodes[at].lost || self.state.nodes[at].high.is_some();
-        let largest_counter = self.state.nodes.iter().map(|node| node.number).max().unwrap_or(0);
+        let largest_counter = self.state.nodes.iter().map(|node| node.counter).max().unwrap_or(0);
         let largest_token = to_u8(self.state.issued.checked_ilog2().unwrap_or(0).into());
         self.update_node(node, |node| node.wipe());
         let node = &mut self.state.nodes[at];

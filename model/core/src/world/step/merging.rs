@@ -26,10 +26,11 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 (client.clock, client.too_late) = (0, false);
             }
         } else if done && self.settings.reduction >= Reduction::Leave {
-            let seen = client.session.as_ref().map_or(0, |session| to_u8(session.best()));
-            let best = if last || self.settings.hint != Hint::Best { 0 } else { client.best.max(seen) };
+            let seen = client.session.as_ref().map_or(0, |session| to_u8(session.max_counter()));
+            let max_counter =
+                if last || self.settings.hint != Hint::Best { 0 } else { client.max_counter.max(seen) };
             let Client { attempt, app, token, is_isolated, .. } = *client;
-            *client = Client { attempt, app, token, best, is_isolated, ..Client::default() };
+            *client = Client { attempt, app, token, max_counter, is_isolated, ..Client::default() };
         }
         for at in 0..N {
             while let Slot::Answered(packet, _) = self.state.links[index][at].slot

@@ -170,8 +170,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     fn acquire_another(&mut self, node: u8, in_same_slot: bool) {
         let mutants = self.settings.mutants;
         self.update_node(node, |node| {
-            let number = if in_same_slot { node.number } else { node.record.high.unwrap_or(0) };
-            let mut other = NodeState { number, lock: None, ..*node };
+            let counter = if in_same_slot { node.counter } else { node.record.high.unwrap_or(0) };
+            let mut other = NodeState { counter, lock: None, ..*node };
             let grant = Operation::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
             // Only the effect on the node matters.
             apply_to_state(&mut other, grant, mutants);
@@ -179,7 +179,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             // joining node starts.
             node.record = other.record;
             if in_same_slot {
-                node.number = other.number;
+                node.counter = other.counter;
             }
         });
     }

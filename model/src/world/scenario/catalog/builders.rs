@@ -98,8 +98,8 @@ pub(super) const PAUSE_FROM_UNEQUAL_COUNTERS: Settings =
     with_counters(faults(QUESTION, Faults { pause: 1, ..Faults::NONE }), [2, 0, 0, 0, 0]);
 
 #[inline(never)]
-pub(super) const fn with_counters(settings: Settings, numbers: [u8; 5]) -> Settings {
-    Settings { numbers, ..settings }
+pub(super) const fn with_counters(settings: Settings, counters: [u8; 5]) -> Settings {
+    Settings { counters, ..settings }
 }
 
 #[inline(never)]

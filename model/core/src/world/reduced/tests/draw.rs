@@ -53,7 +53,7 @@ fn any(random: &mut Rng) -> Settings {
         time,
         hint: if random.u8(..4) == 0 { Hint::None } else { Hint::Best },
         workload: if random.u8(..8) == 0 { Workload::Nothing } else { Workload::Update(guard) },
-        numbers: std::array::from_fn(|_| if random.bool() { 0 } else { random.u8(..=3) }),
+        counters: std::array::from_fn(|_| if random.bool() { 0 } else { random.u8(..=3) }),
         abandon: random.bool(),
         release: random.u8(..4) > 0,
         attempts: if random.u8(..3) == 0 { random.u8(2..=3) } else { 1 },

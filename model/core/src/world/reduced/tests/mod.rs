@@ -23,7 +23,7 @@ const DRIFT: Settings = Settings {
     abandon: false,
     ..Settings::BASIC.plain()
 };
-const UNEQUAL_COUNTERS: Settings = Settings { numbers: [2, 0, 0, 0, 0], ..DRIFT };
+const UNEQUAL_COUNTERS: Settings = Settings { counters: [2, 0, 0, 0, 0], ..DRIFT };
 const SMALL_MARGIN: Settings =
     Settings { time: Time::Timed { ttl: 3, margin: 0, fast: 2, slow: 1 }, ..UNEQUAL_COUNTERS };
 const LOST_KEYS: Settings =
@@ -161,8 +161,8 @@ fn settings_and_invariants_without_an_argument_are_not_reducible() {
 fn the_reduced_model_finds_a_wrong_rejoin_and_a_missing_confirm_round() {
     let equal = [0; MAX_NODES];
     for (mutant, settings, invariant) in [
-        ("no-copy", Settings { numbers: equal, ..EMPTY_RESTART }, Property::MutualExclusion),
-        ("no-write-back", Settings { numbers: equal, ..TWO_ATTEMPTS }, Property::TokenOrder),
+        ("no-copy", Settings { counters: equal, ..EMPTY_RESTART }, Property::MutualExclusion),
+        ("no-write-back", Settings { counters: equal, ..TWO_ATTEMPTS }, Property::TokenOrder),
     ] {
         let mutants = Mutants::named(mutant).expect("a mutant");
         let world = World::<3, 2>::new(Settings { mutants, symmetric: true, ..settings });
