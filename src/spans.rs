@@ -145,7 +145,8 @@ impl CurrentSpan {
 
     /// Starts an extension or a release, in the caller's span if there is one, and otherwise in a new one.
     pub(crate) fn begin(&mut self, new_span: impl FnOnce() -> Span) {
-        (self.span, self.ended) = (self.next.take().unwrap_or_else(new_span), false);
+        self.span = self.next.take().unwrap_or_else(new_span);
+        self.ended = false;
     }
 
     pub(crate) fn end(&mut self, outcome: &'static str) {

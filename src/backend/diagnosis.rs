@@ -66,8 +66,8 @@ impl Backend {
         only: Option<SocketAddr>,
         timeout: Duration,
     ) -> Connecting<'_> {
-        let (index, missing) =
-            (node.index(), || NodeError::Unsupported("there is no such node or member".to_owned()));
+        let index = node.index();
+        let missing = || NodeError::Unsupported("there is no such node or member".to_owned());
         Box::pin(async move {
             let (network, mut connecting) = match self {
                 Self::Redlock(redlock) => {

@@ -6,7 +6,8 @@ use crate::lease::error::ConfigError;
 /// Replaces the back end of `config` with the one that `url` names.
 pub(crate) fn apply(url: &str, config: &mut BackendConfig) -> Result<(), ConfigError> {
     (config.nodes, config.node_infos, config.etcd) = Default::default();
-    (config.postgres, config.zookeeper) = (None, None);
+    config.postgres = None;
+    config.zookeeper = None;
     let (written, rest) = url.trim().split_once("://").ok_or(ConfigError::UnknownScheme)?;
     // The scheme may be repeated before each member.
     let members = rest.replace(&format!("{written}://"), "");

@@ -97,7 +97,8 @@ impl<'a> Waiting<'a> {
 
     /// Attempts and waits until the lock is acquired or the machine gives up.
     pub(crate) async fn acquire(&mut self) -> Result<LeaseHandle, AcquireError> {
-        let (options, clock) = (self.options, self.backend.clock());
+        let options = self.options;
+        let clock = self.backend.clock();
         loop {
             let precedence = self.next().await?;
             let error = match self.backend.attempt(options, &precedence, options.queue_wait(clock)).await {
@@ -143,7 +144,8 @@ impl<'a> Waiting<'a> {
         {
             self.handle(input);
         }
-        let (error, quorum) = (self.with_elapsed(error), self.config.quorum);
+        let error = self.with_elapsed(error);
+        let quorum = self.config.quorum;
         let failure = match &error {
             AcquireError::Contended { report, .. } => Failure::Contended {
                 free_in: quorum.free_after(&mut report.remaining_ttls()),
@@ -181,13 +183,15 @@ impl<'a> Waiting<'a> {
     fn wait(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let clock = self.backend.clock();
-            let (mut armed, mut timer) = (None, pin!(until(clock, None)));
+            let mut armed = None;
+            let mut timer = pin!(until(clock, None));
             while self.step.is_none() {
                 let timeout = self.machine.poll_timeout(&self.config);
                 if std::mem::replace(&mut armed, timeout) != timeout {
                     timer.set(until(clock, timeout));
                 }
-                let (wait_list, holder) = (&mut self.wait_list, &self.local_holder);
+                let wait_list = &mut self.wait_list;
+                let holder = &self.local_holder;
                 let input = tokio::select! {
                     biased;
                     Some(input) = async { wait_list.as_mut()?.inputs.recv().await } => input,
@@ -232,7 +236,8 @@ impl<'a> Waiting<'a> {
         let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
             return;
         };
-        let (lock_name, label) = (&self.options.lock_name, self.options.label.as_deref());
+        let lock_name = &self.options.lock_name;
+        let label = self.options.label.as_deref();
         let open = || Box::new(WaitListClient::new(&redlock.cluster, lock_name, self.config.list(), label));
         let wait_list = self.wait_list.get_or_insert_with(open);
         wait_list.enter(enter, ticket);

@@ -428,7 +428,8 @@ impl AcquireError {
     pub(crate) fn after(mut self, spent: Duration, made: u32) -> Self {
         match &mut self {
             Self::Contended { waited, attempts, .. } | Self::NoQuorum { waited, attempts, .. } => {
-                (*waited, *attempts) = (spent, made);
+                *waited = spent;
+                *attempts = made;
             }
             Self::PlaceLost { waited, .. } => *waited = spent,
             _ => {}

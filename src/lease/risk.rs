@@ -42,7 +42,8 @@ impl Risk {
 
     /// Checks a clock that runs `faster` than ours, give or take `error`. Both are fractions: 0.01 is 1%.
     pub fn of_clock(faster: f64, error: f64) -> Option<Self> {
-        let (certain, allowed) = (faster.abs() - error, f64::from(Drift::default().rate_ppm) / 1e6);
+        let certain = faster.abs() - error;
+        let allowed = f64::from(Drift::default().rate_ppm) / 1e6;
         let word = if faster > 0.0 { "faster" } else { "slower" };
         (certain >= allowed / 10.0).then(|| Self {
             check: "clock-rate",
@@ -132,7 +133,8 @@ impl RedisSettings {
     }
 
     fn eviction(&self) -> Option<Risk> {
-        let (policy, limit) = (self.eviction_policy()?, self.number("maxmemory")?);
+        let policy = self.eviction_policy()?;
+        let limit = self.number("maxmemory")?;
         Memory { limit, policy }.evicts_locks().then(|| Risk {
             check: "eviction",
             is_problem: true,

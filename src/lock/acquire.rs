@@ -66,7 +66,8 @@ impl IntoFuture for LockRequest {
 impl LockRequest {
     pub(super) fn new(locks: DistributedLock, lock_name: &str) -> Self {
         let defaults = locks.inner.defaults;
-        let (lock_name, label) = (lock_name.into(), locks.inner.label.clone());
+        let lock_name = lock_name.into();
+        let label = locks.inner.label.clone();
         Self {
             locks,
             lock_name,
@@ -177,7 +178,8 @@ impl LockRequest {
     /// As [`DistributedLock::acquire`], and [`ConfigError::Unsupported`] on ZooKeeper.
     pub async fn acquire_portable(mut self) -> Result<PortableLease, AcquireError> {
         if !self.locks.capabilities().extend_by_owner {
-            let (what, backend) = ("a portable lease", self.locks.backend_name());
+            let what = "a portable lease";
+            let backend = self.locks.backend_name();
             return Err(ConfigError::Unsupported { what, backend }.into());
         }
         self.portable = true;
@@ -211,14 +213,15 @@ impl LockRequest {
         &self,
         mut waiter: Option<&mut LocalWaiter<'_>>,
     ) -> Result<LockGuard, AcquireError> {
-        let (backend, clock) = (&self.locks.inner.backend, self.locks.inner.backend.clock());
-        let (started, latest_error) = (
-            clock.now(),
-            waiter.as_ref().map_or_else(LatestError::new, |waiter| waiter.latest_error.clone()),
-        );
+        let backend = &self.locks.inner.backend;
+        let clock = self.locks.inner.backend.clock();
+        let started = clock.now();
+        let latest_error =
+            waiter.as_ref().map_or_else(LatestError::new, |waiter| waiter.latest_error.clone());
         let deadline = self.timeout.map(|timeout| started + timeout);
         let options = AcquireOptions { deadline, latest_error, ..self.options()? };
-        let (mut local_holder, mut now) = (None, started);
+        let mut local_holder = None;
+        let mut now = started;
         if let Some(waiter) = &mut waiter
             && let Some(until_first) = waiter.until_first.take()
         {

@@ -40,7 +40,8 @@ impl Admin<'_> {
     /// # Errors
     /// If the lock name is invalid.
     pub async fn break_lock(self, lock_name: &str, reason: &str) -> Result<Broken, ConfigError> {
-        let (backend, quorum) = (&self.locks.inner.backend, self.locks.quorum());
+        let backend = &self.locks.inner.backend;
+        let quorum = self.locks.quorum();
         let seen = self.locks.inspect(lock_name).await?;
         let former = Overview::of(&seen, quorum);
         let mut owners: BTreeSet<_> =
@@ -57,8 +58,10 @@ impl Admin<'_> {
         let remaining = seen.iter().filter_map(|node| node.answer.as_ref().ok()?.remaining).max();
         let start = backend.clock().now();
         if let Err(report) = backend.evict(lock_name, &owners, remaining.unwrap_or_default(), reason).await {
-            let (lock_name, waited) = (lock_name.to_owned(), backend.clock().now().since(start));
-            let (needed, nodes) = (quorum.needed(), quorum.nodes());
+            let lock_name = lock_name.to_owned();
+            let waited = backend.clock().now().since(start);
+            let needed = quorum.needed();
+            let nodes = quorum.nodes();
             let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(e) if e.is_permanent());
             let error = match quorum.is_blocked_by(report.count(refuses)) {
                 true => AcquireError::Unusable { resource: lock_name, needed, nodes, report },

@@ -378,7 +378,9 @@ impl LockBuilder {
     pub fn build(mut self) -> Result<DistributedLock, ConfigError> {
         self.bad_url.take().map_or(Ok(()), Err)?;
         in_range("the node timeout", self.backend.node_timeout, HOUR)?;
-        let (given, min, max) = (self.max_rejoin_wait, Duration::from_millis(100), HOUR * 24);
+        let given = self.max_rejoin_wait;
+        let min = Duration::from_millis(100);
+        let max = HOUR * 24;
         let cap = Ttl::from_millis(given.as_millis() as u64).filter(|_| (min..=max).contains(&given));
         self.backend.cap =
             cap.ok_or(ConfigError::OutOfRange { what: "the maximum rejoin wait", given, min, max })?;
@@ -390,7 +392,9 @@ impl LockBuilder {
         let node_timeout = self.backend.node_timeout;
         let backend = Backend::new(self.backend, clock, entropy)?;
         let id = self.backend_id.unwrap_or_else(|| backend.default_id());
-        let (defaults, label, local_queues) = (self.defaults, self.label, Default::default());
+        let defaults = self.defaults;
+        let label = self.label;
+        let local_queues = Default::default();
         Ok(DistributedLock {
             inner: Arc::new(Inner { backend, defaults, id, label, local_queues, mode, node_timeout }),
         })

@@ -78,7 +78,8 @@ impl MinHoldRequest {
 
     async fn acquire(self) -> Result<(Holding, Lease), AcquireError> {
         let Self { mut request, span } = self;
-        let (what, locks) = ("a minimum hold", request.locks.clone());
+        let what = "a minimum hold";
+        let locks = request.locks.clone();
         let hold = MinHold::new(&locks, span, request.defaults.ttl, None);
         if span > MAX_SPAN {
             return Err(
@@ -93,7 +94,8 @@ impl MinHoldRequest {
             request = request.max_hold((limit + span).min(YEAR));
         }
         let guard = request.ttl(hold.ttl()).auto_extend(true).await?;
-        let (end, lease) = (hold.end(), guard.lease().clone());
+        let end = hold.end();
+        let lease = guard.lease().clone();
         if let Some(ttl) = hold.extension(&lease, end) {
             // Retry for as long as the lease lasts, because other machines may have seen the lock held and
             // skipped the job.
@@ -120,7 +122,9 @@ struct Holding {
 impl Drop for Holding {
     fn drop(&mut self) {
         let Some(guard) = self.guard.take_if(|guard| !self.hold.is_over(guard, self.end)) else { return };
-        let (lease, hold, end) = (guard.keep(), self.hold.clone(), self.end);
+        let lease = guard.keep();
+        let hold = self.hold.clone();
+        let end = self.end;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { hold.release_at(&[lease], end).await });
         }

@@ -278,7 +278,8 @@ impl DistributedLock {
     /// Call it at the end of a program, after the last guard is dropped. Any remaining time is used to finish
     /// a rejoin, so that short-lived programs also restore the nodes' votes.
     pub async fn drain(&self, timeout: Duration) -> bool {
-        let (backend, mut drained) = (&self.inner.backend, false);
+        let backend = &self.inner.backend;
+        let mut drained = false;
         let draining = async {
             backend.drain().await;
             drained = true;

@@ -118,7 +118,8 @@ fn converted(value: &str) -> Option<String> {
 
 /// The waiters that at least half of these nodes list.
 fn waiters<'a>(nodes: impl Iterator<Item = &'a Inspection>) -> Vec<Waiter> {
-    let (mut listed, mut answers) = (BTreeMap::<&str, Vec<&Waiter>>::new(), 0);
+    let mut listed = BTreeMap::<&str, Vec<&Waiter>>::new();
+    let mut answers = 0;
     for node in nodes {
         answers += 1;
         node.waiters.iter().for_each(|waiter| listed.entry(&waiter.id).or_default().push(waiter));

@@ -68,7 +68,9 @@ impl DistributedLock {
         ttl: impl Fn() -> Duration,
         left: impl Fn() -> Option<Duration>,
     ) -> Result<(), AcquireError> {
-        let (lock_name, started, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
+        let lock_name = guard.resource().to_owned();
+        let started = self.clock().now();
+        let mut attempts = 0;
         let report = loop {
             attempts += 1;
             let Some(outcome) = self.await_extension(left(), guard.extend(ttl())).await else {

@@ -56,7 +56,8 @@ impl DistributedLock {
         token: Option<FencingToken>,
         is_ours: impl Fn(Owner) -> bool,
     ) -> Result<PortableLease, ExtendError> {
-        let (lock_name, ttl) = (self.checked(lock_name)?, checked_ttl(ttl, self.inner.backend.drift())?);
+        let lock_name = self.checked(lock_name)?;
+        let ttl = checked_ttl(ttl, self.inner.backend.drift())?;
         let mut found = None;
         let recognize = |stored: Owner| {
             // An upgrade of the nodes changes the stored value of a lease that release 0.3.0 granted.
@@ -103,7 +104,8 @@ impl PortableLease {
     ) -> Self {
         // Marking the guard's lease as released ends its background tasks now, and not after the TTL.
         guard.lease().lose(LostReason::Released);
-        let (lease, clock) = (guard.keep(), locks.inner.backend.clock());
+        let lease = guard.keep();
+        let clock = locks.inner.backend.clock();
         Self {
             lock_name: lease.resource().to_owned(),
             since: lease.granted(),
@@ -206,7 +208,8 @@ impl PortableLease {
 
     /// Releases the lock. If that is not confirmed, it is repeated in the background.
     pub async fn release(&self) -> ReleaseReport {
-        let (backend, span) = (&self.locks.inner.backend, spans::release(&self.lock_name, self.owner));
+        let backend = &self.locks.inner.backend;
+        let span = spans::release(&self.lock_name, self.owner);
         let token = self.token.map_or(0, FencingToken::get);
         let valid_until = Some(self.valid_until()).filter(|deadline| self.now() < *deadline);
         let ReleaseReport { outcome, report } =
@@ -223,7 +226,9 @@ impl PortableLease {
 
     /// Repeats the release in the background until the service answers, or the queue entry has expired.
     fn keep_releasing(&self) {
-        let (locks, lock_name, owner) = (self.locks.clone(), self.lock_name.clone(), self.owner);
+        let locks = self.locks.clone();
+        let lock_name = self.lock_name.clone();
+        let owner = self.owner;
         // Try for twice the TTL, because etcd restarts the TTL of every lease when it elects a leader.
         let end = self.now() + self.ttl.as_duration() * 2;
         tokio::spawn(async move {

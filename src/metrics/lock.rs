@@ -21,7 +21,8 @@ pub(crate) struct Waiting {
 
 impl Waiting {
     pub(crate) fn new(backend: &'static str, lock_name: &str, is_candidate: bool) -> Self {
-        let (class, role) = (class(lock_name), if is_candidate { "candidate" } else { "" });
+        let class = class(lock_name);
+        let role = if is_candidate { "candidate" } else { "" };
         WAITERS.add(1.0, &[backend, role], class.as_deref());
         Self { backend, role, class }
     }

@@ -50,7 +50,8 @@ static DESCRIBED: AtomicBool = AtomicBool::new(false);
 /// to measure [`redfence_clock_skew_seconds`](ALL).
 pub fn describe() {
     for metric in ALL {
-        let (name, help) = (metric.name, metric.help);
+        let name = metric.name;
+        let help = metric.help;
         let unit = if metric.unit() == "seconds" { Unit::Seconds } else { Unit::Count };
         match metric.kind {
             Kind::Counter => ::metrics::describe_counter!(name, unit, help),

@@ -31,7 +31,8 @@ impl Tls {
 /// Omits the private key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (authority, identity) = (self.authority.is_some(), self.identity.is_some());
+        let authority = self.authority.is_some();
+        let identity = self.identity.is_some();
         f.debug_struct("Tls").field("authority", &authority).field("identity", &identity).finish()
     }
 }

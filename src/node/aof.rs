@@ -196,7 +196,8 @@ fn sync_directory(path: &Path) {
 fn encode(effects: Vec<Effect>) -> io::Result<BytesMut> {
     let transaction = effects.len() > 1;
     let frame = |name: &'static [u8]| vec![Bytes::from_static(name)];
-    let (head, tail) = (frame(b"MULTI"), frame(b"EXEC"));
+    let head = frame(b"MULTI");
+    let tail = frame(b"EXEC");
     let all = transaction.then_some(head).into_iter().chain(effects).chain(transaction.then_some(tail));
     let mut out = BytesMut::new();
     for effect in all {
@@ -214,7 +215,8 @@ fn corrupt(at: usize, why: &str) -> io::Error {
 
 /// Replays every complete command or transaction. Returns the offset at which the last one ends.
 fn replay(bytes: &[u8], mut redo: impl FnMut(&[Bytes]) -> Result<(), String>) -> io::Result<usize> {
-    let (mut requests, mut input) = (RequestParser::default(), BytesMut::from(bytes));
+    let mut requests = RequestParser::default();
+    let mut input = BytesMut::from(bytes);
     let mut valid_len = 0;
     let mut transaction: Option<Vec<Vec<Bytes>>> = None;
     while let Some(words) = requests.next(&mut input).map_err(|error| corrupt(valid_len, &error.0))? {

@@ -99,11 +99,13 @@ impl ClusterNode {
 
     async fn start() -> Result<Self, std::io::Error> {
         let offset = Arc::new(AtomicI64::new(0));
-        let (steady_clock, clock_offset) = (steady_clock(), Arc::clone(&offset));
+        let steady_clock = steady_clock();
+        let clock_offset = Arc::clone(&offset);
         let clock = move || steady_clock().saturating_add_signed(clock_offset.load(Ordering::Relaxed));
         let node = EmbeddedNode::new(&NodeOptions::new().clock(clock))?;
         let handle = node.listen("127.0.0.1:0").await?;
-        let (url, address) = (handle.url(), handle.address().to_string());
+        let url = handle.url();
+        let address = handle.address().to_string();
         Ok(Self { node, url, address, offset, listening: Mutex::new(Some(handle)) })
     }
 }

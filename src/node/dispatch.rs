@@ -172,7 +172,8 @@ impl Dispatcher {
             (None, None) => return Err(wrong_arity(&name)),
             (None, Some(second)) => {
                 self.by_name.get(format!("{name}|{}", lower(second)).as_str()).ok_or_else(|| {
-                    let (word, parent) = (String::from_utf8_lossy(second), name.to_ascii_uppercase());
+                    let word = String::from_utf8_lossy(second);
+                    let parent = name.to_ascii_uppercase();
                     format!("ERR unknown subcommand '{word}'. Try {parent} HELP.")
                 })?
             }

@@ -3,7 +3,8 @@
 /// Whether `text` matches `pattern`. Takes at most the product of their lengths, whatever the
 /// pattern.
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut rest, mut at) = (pattern, text);
+    let mut rest = pattern;
+    let mut at = text;
     // Where to resume after a mismatch: after the last star, which then consumes one more byte.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {

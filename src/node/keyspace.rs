@@ -144,7 +144,8 @@ impl Keyspace {
     pub(crate) fn put_string(&mut self, key: &[u8], data: &[u8], expires_at: Option<u64>) {
         // A copy: a slice of the request would keep the whole read buffer alive for as long as the
         // key.
-        let (key, data) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(data));
+        let key = Bytes::copy_from_slice(key);
+        let data = Bytes::copy_from_slice(data);
         self.record(|| {
             let mut effect = vec![Bytes::from_static(b"SET"), key.clone(), data.clone()];
             if let Some(end) = expires_at {
@@ -187,7 +188,8 @@ impl Keyspace {
 
     /// Sets a field of a hash. Returns whether the field is new.
     pub(crate) fn put_field(&mut self, key: &[u8], field: &[u8], data: &[u8]) -> Result<bool, ErrorReply> {
-        let (field, data) = (Bytes::copy_from_slice(field), Bytes::copy_from_slice(data));
+        let field = Bytes::copy_from_slice(field);
+        let data = Bytes::copy_from_slice(data);
         self.record_checked(key, b"HSET", &[&field, &data], |value| matches!(value, Value::Hash(_)))?;
         let value = self.value_mut(key, || Value::Hash(BTreeMap::new()));
         let Value::Hash(fields) = value else {

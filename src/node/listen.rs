@@ -34,7 +34,8 @@ impl NodeHandle {
     /// Neither generic nor `async`, so that the server is compiled once, in this crate.
     fn spawn(node: EmbeddedNode, listener: TcpListener) -> io::Result<Self> {
         let address = listener.local_addr()?;
-        let (stop, tasks) = (node.stop.child_token(), TaskTracker::new());
+        let stop = node.stop.child_token();
+        let tasks = TaskTracker::new();
         tasks.spawn(accept(node.clone(), listener, stop.clone(), tasks.clone()));
         tasks.close();
         Ok(Self { node, address, stop, tasks })

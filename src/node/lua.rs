@@ -172,7 +172,8 @@ impl Engine {
     /// Kills the script at the instruction limit. The error is then raised at every instruction, so that
     /// `pcall` cannot suppress it.
     fn limit_instructions(&self) -> mlua::Result<()> {
-        let (executed, must_replace) = (Cell::new(0_u32), Rc::clone(&self.must_replace));
+        let executed = Cell::new(0_u32);
+        let must_replace = Rc::clone(&self.must_replace);
         let killed = || mlua::Error::runtime("Script killed");
         self.lua.set_hook(HookTriggers::new().every_nth_instruction(HOOK_INTERVAL), move |lua, _| {
             executed.set(executed.get() + HOOK_INTERVAL);
@@ -208,7 +209,8 @@ impl Engine {
             let protected = scope.create_function(|lua, args: MultiValue| {
                 to_lua(lua, dispatch(lua, args).unwrap_or_else(Reply::Error))
             })?;
-            let (keys, argv) = (strings(&self.lua, job.keys)?, strings(&self.lua, job.argv)?);
+            let keys = strings(&self.lua, job.keys)?;
+            let argv = strings(&self.lua, job.argv)?;
             let (succeeded, value): (bool, Value) =
                 self.runner.call((script, call, protected, keys, argv))?;
             if succeeded {

@@ -205,7 +205,8 @@ impl EmbeddedNode {
         let clock = options.clock.clone().unwrap_or_else(|| Arc::new(clock::steady_clock()));
         let password = options.password.clone();
         let mut ids = options.seed.map_or_else(IdGenerator::random, IdGenerator::from_seed);
-        let (run_id, replid) = (ids.next(), ids.next());
+        let run_id = ids.next();
+        let replid = ids.next();
         let identity = Identity { run_id, replid, ids, password, durable: false };
         let mut state = State::new(identity);
         state.keyspace.mutants = options.mutants;

@@ -23,7 +23,9 @@ pub(super) struct WaitList<'a> {
 /// The client, serial number and turn timeout at the start of an entry.
 fn fields(member: &[u8]) -> Option<(&str, &str, u64)> {
     let mut words = member.split(|byte| *byte == b' ').map(|word| std::str::from_utf8(word).ok());
-    let (client, serial, timeout) = (words.next()??, words.next()??, parse_u64(words.next()??.as_bytes())?);
+    let client = words.next()??;
+    let serial = words.next()??;
+    let timeout = parse_u64(words.next()??.as_bytes())?;
     let is_client = !client.is_empty() && client.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_client && parse_u64(serial.as_bytes()).is_some() && timeout > 0).then_some((client, serial, timeout))
 }

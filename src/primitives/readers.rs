@@ -56,7 +56,8 @@ impl fmt::Display for Readers {
 /// Completes when a reader's `try_acquire` should give up and leave the gate's queue.
 pub(super) fn until_refused<'a>(locks: &'a DistributedLock, name: &'a str) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let (mut policy, is_full) = (GateWait::default(), |all: Readers| all.0.len() == MAX_READERS as usize);
+        let mut policy = GateWait::default();
+        let is_full = |all: Readers| all.0.len() == MAX_READERS as usize;
         loop {
             locks.clock().sleep(GRACE).await;
             if !policy.continues(gate_holder(locks, name).await.unwrap_or(GateHolder::Unknown))

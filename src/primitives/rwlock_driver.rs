@@ -41,7 +41,8 @@ pub(super) fn enter<'a>(
         // lock and the read lock.
         let is_downgrade = writer.is_some();
         loop {
-            let (mut gate, mut slot) = (HeldLocks::default(), None);
+            let mut gate = HeldLocks::default();
+            let mut slot = None;
             let error = match driver.attempt(&mut gate, &mut slot, writer.take()).await {
                 Ok(entered) => return Ok(entered),
                 Err(error) => error,
@@ -71,7 +72,9 @@ impl RwLockDriver<'_> {
         slot: &mut Option<LockGuard>,
         mut writer: Option<LockGuard>,
     ) -> AcquireResult {
-        let (mut entry, mut fence, mut clearing) = (Entry::new(self.access), None, FuturesUnordered::new());
+        let mut entry = Entry::new(self.access);
+        let mut fence = None;
+        let mut clearing = FuturesUnordered::new();
         loop {
             let input = match entry.step() {
                 Step::AcquireGate => {
@@ -211,7 +214,8 @@ impl RwLockDriver<'_> {
         | AcquireError::NoQuorum { resource, waited, .. }
         | AcquireError::PlaceLost { resource, waited } = &mut error
         {
-            (*resource, *waited) = (self.name.to_owned(), self.deadline.elapsed());
+            *resource = self.name.to_owned();
+            *waited = self.deadline.elapsed();
         }
         error
     }

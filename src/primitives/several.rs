@@ -60,14 +60,16 @@ impl Request<All> {
         let (All(names), settings) = (&self.kind, &self.settings);
         let mut chain = Chain::new(names.len()).ok_or(ConfigError::NoResources)?;
         names.iter().try_for_each(|name| settings.locks.checked(name).map(drop))?;
-        let (deadline, mut held) = (settings.deadline(), HeldLocks::default());
+        let deadline = settings.deadline();
+        let mut held = HeldLocks::default();
         let mut refusal = Box::pin(self.try_all(chain, &mut held, deadline)).await;
         let mut has_waited = is_long_wait(deadline.elapsed());
         chain.advance(held.valid());
         let error = loop {
             match chain.step() {
                 Step::Acquire(position) => {
-                    let (begun, mut refusal) = (deadline.elapsed(), refusal.take());
+                    let begun = deadline.elapsed();
+                    let mut refusal = refusal.take();
                     if let Some(error) = refusal.take_if(|_| deadline.is_over()) {
                         break error;
                     }
@@ -240,7 +242,8 @@ impl LeaseSet {
     /// # Panics
     /// Outside a Tokio runtime.
     pub fn as_lease(&self) -> Lease {
-        let (set, combined) = (self.clone(), self.leases[0].follower(self.earliest().valid_until()));
+        let set = self.clone();
+        let combined = self.leases[0].follower(self.earliest().valid_until());
         let attended = DriverLease::new(combined.clone());
         tokio::spawn(async move {
             let following = async {

@@ -222,7 +222,8 @@ pub(crate) async fn client_or_embedded(
     require_fencing(global)?;
     let mut global = global.clone();
     if let Some(count) = embedded {
-        (global.nodes, global.backend) = (Some(format!("{EMBEDDED}{count}")), None);
+        global.nodes = Some(format!("{EMBEDDED}{count}"));
+        global.backend = None;
     }
     // The builder rejects nodes together with a back end.
     if let (Some(Ok(Nodes::Embedded(count))), None) =

@@ -73,7 +73,8 @@ pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallibl
         ['"', '\''].into_iter().find_map(|quote| text.trim().strip_prefix(quote)?.strip_suffix(quote));
     let text = unquoted.unwrap_or(text);
     let separates = |at: usize| {
-        let (before, after) = (text[..at].rsplit("://").next(), text[at..].split("://").next());
+        let before = text[..at].rsplit("://").next();
+        let after = text[at..].split("://").next();
         // A semicolon within a path, a query or a password is not a separator.
         before.is_some_and(|url| !url.starts_with('/') && !url.contains('?'))
             && after.is_some_and(|rest| !rest.contains('@'))

@@ -66,7 +66,9 @@ impl Handshakes {
 
     /// A handshake has succeeded. `hides_incarnation`: the node's scripts could not see its incarnation.
     pub const fn complete(&mut self, now: Timestamp, hides_incarnation: bool) {
-        (self.last_at, self.hides_incarnation, self.is_complete) = (now, hides_incarnation, true);
+        self.last_at = now;
+        self.hides_incarnation = hides_incarnation;
+        self.is_complete = true;
     }
 
     /// The node may have other data when it serves again, so the next request waits for a handshake.

@@ -101,7 +101,8 @@ impl Wait {
     pub fn prolong(&mut self, now: Timestamp, advanced_since: impl FnOnce(Timestamp) -> bool) -> bool {
         let continues = self.extra_timeouts > 0 && advanced_since(self.begun);
         if continues {
-            (self.begun, self.extra_timeouts) = (now, self.extra_timeouts - 1);
+            self.begun = now;
+            self.extra_timeouts -= 1;
         }
         continues
     }

@@ -130,7 +130,8 @@ impl<I: PartialEq> Servers<I> {
     /// # Panics
     /// If the node is not in the list.
     pub fn identify(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
-        let (identity, alias) = (self.bind(node, incarnation), self.nodes[node.index()].alias);
+        let identity = self.bind(node, incarnation);
+        let alias = self.nodes[node.index()].alias;
         self.nodes[node.index()].refused_for = identity.other();
         match identity {
             Identity::Alias(other) => self.nodes[other.index()].alias = Some(node),
@@ -156,7 +157,8 @@ impl<I: PartialEq> Servers<I> {
             return Identity::Own;
         };
         self.depart(node);
-        let (other, binding) = (self.node_of(&server), &mut self.nodes[node.index()]);
+        let other = self.node_of(&server);
+        let binding = &mut self.nodes[node.index()];
         if let Some(other) = other {
             let is_alias = !binding.has_departed || binding.alias == Some(other);
             return if is_alias { Identity::Alias(other) } else { Identity::Misrouted(other) };
@@ -170,7 +172,8 @@ impl<I: PartialEq> Servers<I> {
     }
 
     fn depart(&mut self, node: NodeId) {
-        let (next, binding) = (Departures(self.departures().0 + 1), &mut self.nodes[node.index()]);
+        let next = Departures(self.departures().0 + 1);
+        let binding = &mut self.nodes[node.index()];
         let Some(server) = binding.server.take() else { return };
         binding.has_departed = true;
         self.recent_departures.push((server, node, next));

@@ -210,7 +210,8 @@ impl<V: Clone> Guarded<V> {
     /// The largest token seen.
     pub const fn seen(&self) -> Option<FencingToken> {
         // Iterators are not available in a `const fn`.
-        let (mut marks, mut seen) = (self.fencing.marks(), None::<FencingToken>);
+        let mut marks = self.fencing.marks();
+        let mut seen = None::<FencingToken>;
         while let [mark, rest @ ..] = marks {
             if !matches!(seen, Some(seen) if seen.get() > mark.token.get()) {
                 seen = Some(mark.token);

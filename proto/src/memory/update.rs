@@ -295,7 +295,9 @@ impl Update {
             (Step::Acquire, Event::Acquired(token)) => self.acquired(token),
             (Step::Acquire, _) if is_lock_optional => Step::Read,
             (Step::Read, Event::Version(version)) => {
-                (self.base_version, self.reservation_waits, self.unreserved) = (version, 0, false);
+                self.base_version = version;
+                self.reservation_waits = 0;
+                self.unreserved = false;
                 Step::Compute
             }
             (Step::Compute, Event::Computed) => Step::Write { expected: self.base_version },
@@ -345,7 +347,8 @@ impl Update {
     }
 
     fn acquired(&mut self, token: Option<FencingToken>) -> Step {
-        (self.held, self.consecutive_conflicts) = (true, 0);
+        self.held = true;
+        self.consecutive_conflicts = 0;
         match self.seen.take().zip(token) {
             // The holder of `seen` preceded this lease, so a healthy lock issues a larger token.
             Some((seen, offered)) if offered < seen => self.end(Outcome::TokensBehind { seen, offered }),
@@ -361,7 +364,8 @@ impl Update {
         if self.in_doubt && !remembers(self.base_version, version, window) {
             return self.end(Outcome::Unknown);
         }
-        (self.in_doubt, self.expired) = (false, false);
+        self.in_doubt = false;
+        self.expired = false;
         if self.step == Step::Verify {
             return self.lease_lost();
         }

@@ -43,7 +43,8 @@ impl Keys {
     /// The keys of the lock `name`, with this key prefix.
     pub fn new(prefix: &str, name: &str) -> Self {
         let lock = [prefix, name].concat();
-        let (slot, channel) = (Slot::of(&lock), [RELEASE_CHANNEL_PREFIX, &lock].concat());
+        let slot = Slot::of(&lock);
+        let channel = [RELEASE_CHANNEL_PREFIX, &lock].concat();
         Self { lock, slot, channel }
     }
 }
@@ -60,7 +61,9 @@ impl Slot {
 
     /// CRC16 of the lock key (XMODEM, as Redis Cluster takes it), modulo [`Slot::COUNT`].
     pub const fn of(lock: &str) -> Self {
-        let (bytes, mut crc, mut at) = (lock.as_bytes(), 0_u16, 0);
+        let bytes = lock.as_bytes();
+        let mut crc = 0_u16;
+        let mut at = 0;
         while at < bytes.len() {
             crc ^= (bytes[at] as u16) << 8;
             let mut bit = 0;

@@ -59,7 +59,8 @@ impl Store for NodeState {
     }
 
     fn replace_record(&mut self, record: Record, floor: u64) {
-        (self.record, self.counter) = (record, floor);
+        self.record = record;
+        self.counter = floor;
     }
 
     fn is_of_another_incarnation(&self) -> bool {

@@ -131,7 +131,8 @@ impl Observer {
     pub fn handle(&mut self, now: Timestamp, reading: Reading) -> Option<Change> {
         let change = match reading {
             Reading::Leader { token, until } if Some(token) >= self.newest => {
-                (self.newest, self.until) = (Some(token), until);
+                self.newest = Some(token);
+                self.until = until;
                 Change::Leader(token)
             }
             Reading::Failed if self.reported.is_none() => return None,

@@ -128,14 +128,16 @@ impl WaitPhase {
                 self.await_at = Some(now + config.retry.delay(0, 1.0));
             }
             Input::Renewed { asked: sent_at, answer: Ok(()) } if self.renewal_sent_at == Some(sent_at) => {
-                (self.renewal_sent_at, self.unavailable) = (None, false);
+                self.renewal_sent_at = None;
+                self.unavailable = false;
                 self.keep_alive.confirm(config, now, sent_at);
                 self.renew_at = renew_at(config, self.keep_alive);
             }
             Input::Renewed { asked: sent_at, answer: Err(Fault::Failed) }
                 if self.renewal_sent_at == Some(sent_at) =>
             {
-                (self.renewal_sent_at, self.unavailable) = (None, true);
+                self.renewal_sent_at = None;
+                self.unavailable = true;
                 self.renew_at = Some(now + self.keep_alive.retry_delay(config));
             }
             Input::Turn(Err(Fault::Gone)) => return fail(config, AcquireFailure::PlaceLost, out),
@@ -161,7 +163,8 @@ impl WaitPhase {
             out.push(Output::AwaitTurn);
         }
         if due(self.renew_at) {
-            (self.renewal_sent_at, self.renew_at) = (Some(now), None);
+            self.renewal_sent_at = Some(now);
+            self.renew_at = None;
             out.push(Output::Renew { asked: now });
         }
         NextPhase::Waiting(self)

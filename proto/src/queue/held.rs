@@ -83,8 +83,10 @@ impl HeldPhase {
         match input {
             Input::Release if !self.left_to_expire => return self.release(config, now, out),
             Input::Keep => {
-                (self.renewal_sent_at, self.renew_at, self.extend_requested_at, self.watch_at) =
-                    (None, None, None, None);
+                self.renewal_sent_at = None;
+                self.renew_at = None;
+                self.extend_requested_at = None;
+                self.watch_at = None;
                 self.left_to_expire = true;
             }
             _ => {}
@@ -149,7 +151,8 @@ impl HeldPhase {
         }
         let due = self.extend_requested_at.is_some() || self.renew_at.is_some_and(|at| now >= at);
         if due && self.renewal_sent_at.is_none() {
-            (self.renewal_sent_at, self.renew_at) = (Some(now), None);
+            self.renewal_sent_at = Some(now);
+            self.renew_at = None;
             out.push(Output::Renew { asked: now });
         }
         NextPhase::Held(self)

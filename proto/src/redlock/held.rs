@@ -41,7 +41,9 @@ pub(super) struct HeldPhase<const MAX: usize> {
 impl<const MAX: usize> HeldPhase<MAX> {
     pub(super) fn new(keys: &KeyTracker, config: &Config, vote: Vote, until: Timestamp) -> Self {
         let hold_deadline = config.extend.map(|auto| keys.start + auto.max_hold);
-        let (mode, ttl, next_extension_at) = (config.mode, config.ttl, config.next_extension(keys.start));
+        let mode = config.mode;
+        let ttl = config.ttl;
+        let next_extension_at = config.next_extension(keys.start);
         Self {
             vote,
             mode,
@@ -110,7 +112,8 @@ impl<const MAX: usize> HeldPhase<MAX> {
         }
         let round = self.extension.as_ref().map_or(1, |extension| extension.round.saturating_add(1));
         self.extension = Some(Extension::begin(keys, config, (round, Purpose::Hold), now, ttl, out));
-        (self.outcome_pending, self.next_extension_at) = (true, config.next_extension(now));
+        self.outcome_pending = true;
+        self.next_extension_at = config.next_extension(now);
         if mutated!(config.mutants, CapMoves) {
             self.hold_deadline = config.extend.map(|auto| now + auto.max_hold);
         }
@@ -192,7 +195,8 @@ impl<const MAX: usize> HeldPhase<MAX> {
             now.since(extension.start).min(extension.timeout(config)).saturating_sub(config.node_timeout);
         let sooner =
             |auto: AutoExtend| now + (auto.interval / 4).saturating_sub(waited).max(Duration::from_millis(1));
-        (self.outcome_pending, self.next_extension_at) = (false, config.extend.map(sooner));
+        self.outcome_pending = false;
+        self.next_extension_at = config.extend.map(sooner);
         out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }));
     }
 }

@@ -44,7 +44,8 @@ pub(super) struct KeyTracker {
 
 impl KeyTracker {
     pub(super) const fn new(config: &Config, owner: Owner, start: Timestamp, unanswered: NodeSet) -> Self {
-        let (none, max_ttl) = (NodeSet::EMPTY, config.ttl);
+        let none = NodeSet::EMPTY;
+        let max_ttl = config.ttl;
         Self {
             owner,
             start,

@@ -382,7 +382,8 @@ impl<const MAX: usize> Session<MAX> {
     /// which a rejoin may have copied the key. A failed attempt omits the nodes that have just refused it,
     /// until it learns of a new epoch.
     fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
-        let (keys, has_won) = (&self.keys, !matches!(self.phase, Phase::Acquiring(_)));
+        let keys = &self.keys;
+        let has_won = !matches!(self.phase, Phase::Acquiring(_));
         match config.mode == Mode::Fenced && !keys.had_key.is_empty() {
             true if has_won || now >= keys.start + config.reply_window() => config.quorum.all(),
             true => keys.possible_keys().union(keys.unavailable),

@@ -44,7 +44,8 @@ impl<const MAX: usize> RenewPhase<MAX> {
         let extension = &mut self.extension;
         let won =
             if matches!(round, Round::Extend(_)) { extension.count(config, now, node, reply) } else { None };
-        let (round, all_replied) = (extension.round, extension.outstanding(config).is_empty());
+        let round = extension.round;
+        let all_replied = extension.outstanding(config).is_empty();
         let event = match won {
             _ if keys.tombstone.is_some() || extension.proves_loss(config) => {
                 Some(Event::NotExtended { round, reason: ExtendFailure::Lost })

@@ -60,7 +60,8 @@ impl Owners {
     /// key's value, so that the release then deletes the key.
     pub fn release(&mut self, owner: Owner, value: &mut Owner) {
         if *value == Owner::CONFLICT && self.0.remove(&owner) && self.0.is_empty() {
-            (*value, *self) = (owner, Self::default());
+            *value = owner;
+            *self = Self::default();
         }
     }
 

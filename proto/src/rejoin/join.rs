@@ -240,7 +240,8 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn after_second_probe(&mut self) -> Step {
-        let (claimed, voters) = (self.showing_claim(), self.voters());
+        let claimed = self.showing_claim();
+        let voters = self.voters();
         if self.is_bootstrap() {
             let new = claimed.intersection(self.with(Counters::Missing));
             return if !self.can_bootstrap(claimed) {
@@ -306,7 +307,8 @@ impl<const MAX: usize> Join<MAX> {
 
     fn after_admissions(&mut self) -> Step {
         let admitted = self.claimed.intersection(self.raised());
-        let (epoch, floor) = (self.plan.epoch, self.floor());
+        let epoch = self.plan.epoch;
+        let floor = self.floor();
         self.done(match self.is_bootstrap() {
             true if self.quorum.is_reached_by(admitted.len()) => JoinOutcome::Started { floor },
             false if !admitted.is_empty() => JoinOutcome::Joined { admitted, epoch, floor },
@@ -389,12 +391,14 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     pub(crate) fn ask(&mut self, phase: Phase, nodes: NodeSet) -> Step {
-        (self.phase, self.asked) = (phase, nodes);
+        self.phase = phase;
+        self.asked = nodes;
         Step::Ask(nodes)
     }
 
     fn done(&mut self, outcome: JoinOutcome) -> Step {
-        (self.phase, self.asked) = (Phase::Done, NodeSet::EMPTY);
+        self.phase = Phase::Done;
+        self.asked = NodeSet::EMPTY;
         Step::Done(outcome)
     }
 }

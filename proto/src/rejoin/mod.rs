@@ -306,13 +306,15 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     /// The step to take if the join should not begin now.
     fn step_before_join(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
-        let (survey, base_pause) = (&self.survey, self.plan().courtesy);
+        let survey = &self.survey;
+        let base_pause = self.plan().courtesy;
         if !survey.revocations.is_empty() && !self.has_revoked {
             self.has_revoked = true;
             return Some(self.prepare(survey.revocations.clone()));
         }
         if let Some((lineage, raises)) = survey.catch_up().filter(|_| self.catch_up_epoch.is_none()) {
-            (self.catch_up_epoch, self.lineage) = (Some(lineage.epoch), Some(lineage));
+            self.catch_up_epoch = Some(lineage.epoch);
+            self.lineage = Some(lineage);
             return Some(self.prepare(raises));
         }
         let ignored = survey.settings.stragglers.intersection(survey.voters());
@@ -389,7 +391,8 @@ impl<const MAX: usize> Rejoin<MAX> {
         if !next.is_empty() {
             return Some(self.send_to(next));
         }
-        let (postponed, ready) = (*postponed, transfer.targets);
+        let postponed = *postponed;
+        let ready = transfer.targets;
         self.copied_quarantine = Some(transfer.quarantine);
         if ready.is_empty() {
             return Some(self.done(JoinOutcome::Stopped { at: postponed }));
@@ -433,12 +436,15 @@ impl<const MAX: usize> Rejoin<MAX> {
     }
 
     fn wait(&mut self, until: Timestamp) -> Step {
-        (self.phase, self.pending, self.catch_up_epoch) = (Phase::Waiting(until), NodeSet::EMPTY, None);
+        self.phase = Phase::Waiting(until);
+        self.pending = NodeSet::EMPTY;
+        self.catch_up_epoch = None;
         Step::Wait(until)
     }
 
     fn done(&mut self, outcome: JoinOutcome) -> Step {
-        (self.phase, self.pending) = (Phase::Done, NodeSet::EMPTY);
+        self.phase = Phase::Done;
+        self.pending = NodeSet::EMPTY;
         let Some(epoch) = self.catch_up_epoch.filter(|_| outcome == JoinOutcome::NotNeeded) else {
             return Step::Done(outcome);
         };

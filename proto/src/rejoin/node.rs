@@ -83,7 +83,9 @@ impl Node {
     }
 
     fn probe(&self) -> Response {
-        let (record, seating, quarantine) = (self.state.record, self.seating.clone(), self.quarantine);
+        let record = self.state.record;
+        let seating = self.seating.clone();
+        let quarantine = self.quarantine;
         Response::Probed(Probe { record, seating, quarantine, progress: 0, time: 0 })
     }
 

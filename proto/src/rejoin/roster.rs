@@ -66,7 +66,8 @@ impl Roster {
             ..Self::default()
         };
         let server = |index: usize| {
-            let (node, probe) = (NodeId::new(index), probes[index].as_ref()?);
+            let node = NodeId::new(index);
+            let probe = probes[index].as_ref()?;
             let own = seating(probe, address_digests).map(|own| (own.seat, own.roster[own.seat]));
             Some(ProbedServer {
                 node,
@@ -133,7 +134,8 @@ impl Roster {
     /// The seating to store on a server that has lost its seat to another. It marks the seat as vacated, so
     /// that the server is not mistaken for an old dump after a restart.
     pub(super) fn vacated(&self, node: NodeId, probe: &Probe) -> Option<Seating> {
-        let (seat, mut roster) = (probe.seating.as_ref()?.seat, self.seats.clone());
+        let seat = probe.seating.as_ref()?.seat;
+        let mut roster = self.seats.clone();
         *roster.get_mut(seat)? = Seat::VACATED;
         self.replaced.union(self.superseded).contains(node).then_some(Seating { seat, roster })
     }

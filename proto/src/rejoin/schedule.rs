@@ -97,7 +97,8 @@ impl Schedule {
     pub fn start(&mut self, now: Timestamp) -> bool {
         let is_due = !self.running && self.not_before.is_none_or(|at| at <= now);
         if is_due {
-            (self.running, self.idle) = (true, false);
+            self.running = true;
+            self.idle = false;
         }
         is_due
     }
@@ -114,8 +115,9 @@ impl Schedule {
 
     /// Notes what the running rejoin has seen.
     pub fn observe(&mut self, Seen { availability, united, idle }: Seen, now: Timestamp) {
-        (self.last_availability, self.last_quorum_at, self.idle) =
-            (Some((availability, now)), united.then_some(now), idle);
+        self.last_availability = Some((availability, now));
+        self.last_quorum_at = united.then_some(now);
+        self.idle = idle;
     }
 
     /// Notes the outcome of the rejoin that began at `began`. Returns whether it differs from the one before.

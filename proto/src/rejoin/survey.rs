@@ -178,8 +178,8 @@ impl Survey {
     /// Creates a join that awaits the replies to its first probe.
     pub(super) fn join<const MAX: usize>(&self) -> Join<MAX> {
         let Settings { quorum, mut plan, cap, .. } = self.settings;
-        (plan.courtesy, plan.longest) =
-            (Duration::ZERO, Ttl::from_millis(self.max_ttl().min(cap.as_millis())).unwrap_or(Ttl::MIN));
+        plan.courtesy = Duration::ZERO;
+        plan.longest = Ttl::from_millis(self.max_ttl().min(cap.as_millis())).unwrap_or(Ttl::MIN);
         Join::new(quorum, plan)
     }
 
@@ -196,7 +196,8 @@ impl Survey {
 
     /// An existing epoch that all other voters can enter, and the raises that take them there.
     pub(super) fn catch_up(&self) -> Option<(Lineage, Commands)> {
-        let (voters, mutants) = (self.voters().without(self.settings.stragglers), self.settings.plan.mutants);
+        let voters = self.voters().without(self.settings.stragglers);
+        let mutants = self.settings.plan.mutants;
         if !self.settings.quorum.is_reached_by(voters.len()) || mutated!(mutants, NoCatchUp) {
             return None;
         }

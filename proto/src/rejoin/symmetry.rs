@@ -59,7 +59,8 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let (at, settings) = (node.index(), &self.survey.settings);
+        let at = node.index();
+        let settings = &self.survey.settings;
         (settings.places.get(at), settings.stragglers.contains(node), self.pending.contains(node))
             .hash(state);
         self.survey.roster.hash_node(node, state);

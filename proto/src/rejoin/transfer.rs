@@ -125,7 +125,8 @@ impl Transfer {
     }
 
     pub(super) fn command(&self, node: NodeId) -> Command {
-        let (epoch, quarantine) = (self.epoch, self.quarantine);
+        let epoch = self.epoch;
+        let quarantine = self.quarantine;
         match self.tasks.get(&node) {
             Some(Task::Read { after, .. }) => {
                 Command::Read { epoch, claimed: self.targets.contains(node), after: after.clone() }
@@ -212,7 +213,8 @@ impl Transfer {
             entries.extend(owners.entries(name, owners.value(), *remaining_ttl));
         };
         let is_first = stage == Stage::Write;
-        let (mut tasks, mut next) = (BTreeMap::new(), stage);
+        let mut tasks = BTreeMap::new();
+        let mut next = stage;
         for node in self.targets.iter() {
             let mut entries = Vec::new();
             for (name, (owners, _)) in self.target_leases.get(&node).into_iter().flatten() {
@@ -242,7 +244,8 @@ impl Transfer {
                 tasks.insert(node, Task::Write(entries));
             }
         }
-        (self.stage, self.tasks) = (next, tasks);
+        self.stage = next;
+        self.tasks = tasks;
     }
 
     /// The key that a target needs for this lock, if any.

@@ -197,7 +197,8 @@ impl<const MAX: usize> Acquisition<MAX> {
             backoff_exponent: 0,
             split_votes: 0,
         };
-        let (mut out, busy) = (Output::default(), start.busy && config.max_attempts.is_none());
+        let mut out = Output::default();
+        let busy = start.busy && config.max_attempts.is_none();
         if start.follows {
             // Wait only briefly for the previous waiter's lease to end. If another process releases or breaks
             // it, this process can learn that only from the nodes.
@@ -211,7 +212,8 @@ impl<const MAX: usize> Acquisition<MAX> {
 
     /// Takes one input. `jitter` is a random number in 0..1.
     pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, jitter: f64) -> Output {
-        let (mut out, is_late) = (Output::default(), config.deadline.is_some_and(|at| at <= now));
+        let mut out = Output::default();
+        let is_late = config.deadline.is_some_and(|at| at <= now);
         match (self.phase, input) {
             (Phase::Done, _) => {}
             (Phase::Attempting, Input::Failed(failure)) => {
@@ -287,7 +289,8 @@ impl<const MAX: usize> Acquisition<MAX> {
     }
 
     fn attempt(&mut self, out: &mut Output) {
-        (self.phase, self.released) = (Phase::Attempting, NodeSet::EMPTY);
+        self.phase = Phase::Attempting;
+        self.released = NodeSet::EMPTY;
         self.attempts_left = self.attempts_left.map(|left| left.saturating_sub(1));
         let rank = match &mut self.waiter {
             Some(waiter) => {
@@ -301,7 +304,8 @@ impl<const MAX: usize> Acquisition<MAX> {
     }
 
     fn give_up(&mut self, out: &mut Output) {
-        (self.phase, out.step) = (Phase::Done, Some(Step::GiveUp));
+        self.phase = Phase::Done;
+        out.step = Some(Step::GiveUp);
     }
 
     fn on_failure(
@@ -350,8 +354,8 @@ impl<const MAX: usize> Acquisition<MAX> {
     }
 
     fn subscribe(&mut self, config: &Config, out: &mut Output) {
-        (out.subscribe, self.subscribe_sent) =
-            (config.quorum.all().without(self.subscribe_sent), config.quorum.all());
+        out.subscribe = config.quorum.all().without(self.subscribe_sent);
+        self.subscribe_sent = config.quorum.all();
     }
 
     /// Keeps track of subscriptions and releases. Returns what the input means for the entry in the lists.
@@ -363,7 +367,8 @@ impl<const MAX: usize> Acquisition<MAX> {
     ) -> Option<waitlist::Input> {
         // A release can be missed while there is no subscription. An extra attempt makes up for that, unless
         // attempts are limited.
-        let (was_subscribed, closes_gaps) = (self.is_subscribed(config), config.max_attempts.is_none());
+        let was_subscribed = self.is_subscribed(config);
+        let closes_gaps = config.max_attempts.is_none();
         match input {
             Input::Subscribed(node) => {
                 self.subscribe_sent.insert(node);
@@ -431,7 +436,9 @@ impl<const MAX: usize> Acquisition<MAX> {
                 }
                 waitlist::Output::Attempt => self.attempt(out),
                 waitlist::Output::Unordered => {
-                    (self.waiter, self.wakeup, out.denied) = (None, Wakeup::Release, true);
+                    self.waiter = None;
+                    self.wakeup = Wakeup::Release;
+                    out.denied = true;
                     self.attempt(out);
                 }
             }

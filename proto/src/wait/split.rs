@@ -72,7 +72,8 @@ impl Votes {
     /// Decides what follows the call's attempt number `attempt`, counted from 1.
     pub fn judge(self, quorum: Quorum, attempt: u32) -> Shortfall {
         let warming = if attempt <= Self::WARM_UP_ATTEMPTS { self.warming } else { NodeSet::EMPTY };
-        let (open, skipped) = (self.taken + warming.len(), self.silent.without(warming));
+        let open = self.taken + warming.len();
+        let skipped = self.silent.without(warming);
         if open == 0 || !quorum.is_reached_by(self.granted + open) {
             Shortfall::Final
         } else if self.taken == 0 {
@@ -123,10 +124,13 @@ impl TryOnce {
     /// Decides what follows one read, which took `round_trip`. `jitter` is a random number in 0..1.
     pub fn judge(&mut self, quorum: Quorum, seen: Vec<Sighting>, round_trip: Duration, jitter: f64) -> Next {
         let count = |kind| seen.iter().filter(|sighting| **sighting == kind).count();
-        let (own, free, unknown) = (count(Sighting::Own), count(Sighting::Free), count(Sighting::Unknown));
+        let own = count(Sighting::Own);
+        let free = count(Sighting::Free);
+        let unknown = count(Sighting::Unknown);
         let max_keys = max_keys_of_one_owner(&seen);
         self.unchanged = if own == 0 && seen == self.last { self.unchanged + 1 } else { 1 };
-        (self.last, self.reads) = (seen, self.reads + 1);
+        self.last = seen;
+        self.reads += 1;
         let settled = self.unchanged >= Self::STABLE_READS;
         let possible = max_keys > 0 && quorum.is_reached_by(max_keys + unknown);
         if quorum.is_reached_by(max_keys) || (settled && possible) {

@@ -59,7 +59,9 @@ struct QueueView {
 impl EtcdContender {
     pub(super) fn new(members: Arc<Members>, key_prefix: String, owner: Owner, lease: i64, ttl: Ttl) -> Self {
         let key = format!("{key_prefix}{lease:016x}");
-        let (owner, key_requested, revision) = (owner.to_string(), AtomicBool::new(false), AtomicI64::new(0));
+        let owner = owner.to_string();
+        let key_requested = AtomicBool::new(false);
+        let revision = AtomicI64::new(0);
         Self {
             members,
             key_prefix,
@@ -75,7 +77,8 @@ impl EtcdContender {
 
     /// Creates the lease, and returns the TTL that etcd granted.
     async fn grant(&self, deadline: Timestamp) -> Result<Duration, Failed> {
-        let (lease, seconds) = (self.lease, self.ttl.as_millis().div_ceil(1000));
+        let lease = self.lease;
+        let seconds = self.ttl.as_millis().div_ceil(1000);
         let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
         let options = LeaseGrantOptions::new().with_id(lease);
         let granted = self
@@ -109,8 +112,8 @@ impl EtcdContender {
         let put = TxnOp::put(self.key.as_str(), self.owner.as_str(), Some(options));
         // After the put, the two newest keys are ours and its predecessor.
         let newest = TxnOp::get(self.key_prefix.as_str(), Some(newest(2)));
-        let (own_key, first) =
-            (TxnOp::get(self.key.as_str(), None), TxnOp::get(self.key_prefix.as_str(), Some(oldest())));
+        let own_key = TxnOp::get(self.key.as_str(), None);
+        let first = TxnOp::get(self.key_prefix.as_str(), Some(oldest()));
         let txn = Txn::new().when([condition]).and_then([put, newest]).or_else([own_key, first]);
         self.key_requested.store(true, Ordering::Release);
         let response = self.members.send_until(deadline, move |mut etcd| {
@@ -161,7 +164,8 @@ impl EtcdContender {
         let read = self.members.send_patiently(deadline, patience, |mut etcd| async move {
             etcd.get(self.key.as_str(), None).await
         });
-        let (read, revision) = (read.await.map_err(failed)?, self.revision.load(Ordering::Acquire));
+        let read = read.await.map_err(failed)?;
+        let revision = self.revision.load(Ordering::Acquire);
         match read.kvs().first() {
             Some(key) if key.create_revision() == revision => Ok(()),
             _ => Err(QueueError::Gone),

@@ -190,10 +190,13 @@ impl Dial for Dialer {
 /// list. A password that was given for TLS is never sent without it.
 pub(super) fn share_user(members: &mut [Dialer]) {
     let Some(named) = members.iter().find(|member| member.user.is_some()) else { return };
-    let (user, credentials, encrypted) = (named.user.clone(), named.credentials.clone(), named.tls.is_some());
+    let user = named.user.clone();
+    let credentials = named.credentials.clone();
+    let encrypted = named.tls.is_some();
     for member in members {
         if member.user.is_none() && (member.tls.is_some() || !encrypted) {
-            (member.user, member.credentials) = (user.clone(), credentials.clone());
+            member.user = user.clone();
+            member.credentials = credentials.clone();
         }
     }
 }

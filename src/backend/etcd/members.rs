@@ -55,7 +55,8 @@ pub(super) struct Failed {
 
 impl Members {
     pub(super) fn new(config: &BackendConfig, clock: Arc<dyn Clock>) -> Result<Self, ConfigError> {
-        let (node_timeout, executor) = (config.node_timeout, Arc::<Executor>::default());
+        let node_timeout = config.node_timeout;
+        let executor = Arc::<Executor>::default();
         let network = || Network::new(node_timeout, Arc::clone(&executor), Arc::clone(&clock));
         let mut all: Vec<_> = (1..)
             .zip(&config.etcd)
@@ -202,7 +203,8 @@ impl Members {
         while !is_overdue {
             let until = match untried.next() {
                 Some((index, member)) => {
-                    let (since, request) = (self.clock.now(), &request);
+                    let since = self.clock.now();
+                    let request = &request;
                     sent.push(SentRequest { member: member.clone(), since, reported_error: None });
                     open.push(async move { (index, member.send(self.node_timeout / 2, request).await) });
                     if sent.len() == members.len() { deadline } else { since + share }
@@ -276,7 +278,8 @@ impl Members {
 
     /// Reports an error in the stored data, which is the same on every member.
     pub(super) fn report_for_all(&self, error: NodeError) -> Report {
-        let (address, answer) = (self.addresses().join(","), NodeAnswer::Failed(error));
+        let address = self.addresses().join(",");
+        let answer = NodeAnswer::Failed(error);
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 }

@@ -42,8 +42,10 @@ pub(super) fn queue(
     config.reject_redis_settings("etcd", true)?;
     let members = Arc::new(Members::new(&config, Arc::clone(&clock))?);
     let etcd = Etcd { members, entropy: Arc::clone(&entropy) };
-    let (drift, prefix) = (config.drift, config.prefix);
-    let (recorder, mutants) = (config.recorder, config.mutants);
+    let drift = config.drift;
+    let prefix = config.prefix;
+    let recorder = config.recorder;
+    let mutants = config.mutants;
     let capabilities = Etcd::capabilities(drift);
     Ok(Queue::new(etcd, Settings { drift, prefix, clock, entropy, capabilities, recorder, mutants }))
 }
@@ -104,7 +106,8 @@ impl Etcd {
         let page = GetOptions::new()
             .with_range(format!("{}0", key_prefix.trim_end_matches('/')))
             .with_limit(PAGE_SIZE);
-        let (mut keys, mut from) = (Vec::new(), key_prefix.as_bytes().to_vec());
+        let mut keys = Vec::new();
+        let mut from = key_prefix.as_bytes().to_vec();
         loop {
             let mut read = self.get(&from, page.clone(), Duration::ZERO).await?;
             keys.append(&mut read.take_kvs());

@@ -33,7 +33,9 @@ pub(crate) struct PostgresContender {
 
 impl PostgresContender {
     pub(super) fn new(link: Arc<Link>, watches: Arc<Watches>, queue: &str, owner: Owner, ttl: Ttl) -> Self {
-        let (queue, sent, entry) = (Encoded::queue(queue), AtomicBool::new(false), OnceLock::new());
+        let queue = Encoded::queue(queue);
+        let sent = AtomicBool::new(false);
+        let entry = OnceLock::new();
         Self { link, watches, queue, owner, ttl, sent, entry }
     }
 

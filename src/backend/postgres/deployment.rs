@@ -98,7 +98,8 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
         let exists =
             session.client.simple_query(&format!("SELECT {}", schema::EXISTS)).await.map_err(failed)?;
         let has_schema = rows(exists).pop().is_some_and(|row| row.is_true(0));
-        let (mut listener, mut notifications) = (Listener::open(link).await?, false);
+        let mut listener = Listener::open(link).await?;
+        let mut notifications = false;
         if let Some(listener) = &mut listener {
             // The test must not wait for a synchronous standby that is down.
             let notify = "SET LOCAL synchronous_commit = off; NOTIFY redfence_lock";
@@ -106,7 +107,8 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             notifications = listener.receives_within(NOTIFICATION_TIMEOUT).await;
         }
         let version = settings.text(0).and_then(|text| text.split(' ').next()).unwrap_or_default().to_owned();
-        let (synchronous_commit, pooled) = (settings.get(2)?, listener.is_none());
+        let synchronous_commit = settings.get(2)?;
+        let pooled = listener.is_none();
         Ok(PostgresDeployment {
             version,
             fsync,

@@ -125,7 +125,8 @@ impl Link {
         limits: WaitLimits,
         query: &str,
     ) -> Result<Vec<Row>, NodeError> {
-        let (link, query) = (Arc::clone(self), query.to_owned());
+        let link = Arc::clone(self);
+        let query = query.to_owned();
         let request =
             async move { link.run(&query, limits, IfSchemaMissing::Skip, &AtomicBool::new(false)).await };
         // Use the executor, because on a blocked caller's runtime, renewals could occupy the whole pool.
@@ -141,8 +142,8 @@ impl Link {
         }
         let limits = WaitLimits { limit, ..WaitLimits::FIRST_WRITE };
         let opening = async {
-            let (_enqueue_permit, permits) =
-                (self.enqueue_permits.acquire().await, self.permits(limits).await?);
+            let _enqueue_permit = self.enqueue_permits.acquire().await;
+            let permits = self.permits(limits).await?;
             run_to_completion(Arc::clone(self).connect(permits, limits, IfSchemaMissing::Create))
                 .await
                 .map(|_| Vec::new())
@@ -151,7 +152,8 @@ impl Link {
     }
 
     pub(super) fn report(&self, error: NodeError) -> Report {
-        let (address, answer) = (self.connector().addresses(), NodeAnswer::Failed(error));
+        let address = self.connector().addresses();
+        let answer = NodeAnswer::Failed(error);
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 

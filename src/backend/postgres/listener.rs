@@ -29,7 +29,8 @@ impl Listener {
     /// Returns `None` behind a pooler. `LISTEN` would stay on a server connection that other clients
     /// use next, and its notifications would not come here.
     pub(super) async fn open(link: &Arc<Link>) -> Result<Option<Self>, NodeError> {
-        let (connector, limit) = (link.connector(), link.setup_timeout());
+        let connector = link.connector();
+        let limit = link.setup_timeout();
         let failed = |error| errors::of_statement(&error);
         let opening = async {
             let (session, _permits) = link.borrow_connection().await?;

@@ -182,7 +182,9 @@ impl Holder {
 
     fn inspection(self) -> (String, Inspection) {
         let Self { queue, owner, token, remaining, label, .. } = self;
-        let (holder, counter, remaining) = (Some(owner), Some(token), Some(remaining));
+        let holder = Some(owner);
+        let counter = Some(token);
+        let remaining = Some(remaining);
         (queue, Inspection { holder, counter, remaining, label, ..Inspection::free() })
     }
 }

@@ -43,7 +43,8 @@ async fn check_version(client: &Client) -> Result<(), NodeError> {
 /// Creates the schema unless another client does. It is one request, so a client that stalls blocks
 /// nobody.
 pub(super) async fn create(client: &Client, limit: Duration) -> Result<(), NodeError> {
-    let (limit, objects) = (limit.as_millis(), include_str!("schema_1.sql"));
+    let limit = limit.as_millis();
+    let objects = include_str!("schema_1.sql");
     // Avoid `CREATE SCHEMA IF NOT EXISTS`, which needs `CREATE` on the database even if the schema exists.
     let statement = format!(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {limit};

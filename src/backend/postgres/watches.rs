@@ -149,11 +149,13 @@ impl WatchRegistry {
     }
 
     async fn poll(self: Arc<Self>) {
-        let (mut pause, mut next_full_poll) = (MIN_PAUSE, self.clock.now() + FULL_POLL_INTERVAL);
+        let mut pause = MIN_PAUSE;
+        let mut next_full_poll = self.clock.now() + FULL_POLL_INTERVAL;
         loop {
             while self.watchers().is_empty() {
                 self.poll_soon.notified().await;
-                (pause, next_full_poll) = (MIN_PAUSE, self.clock.now() + FULL_POLL_INTERVAL);
+                pause = MIN_PAUSE;
+                next_full_poll = self.clock.now() + FULL_POLL_INTERVAL;
             }
             let is_polling = !self.listening.load(Ordering::Acquire) && !self.first_waiters().is_empty();
             if timeout(if is_polling { pause } else { PAUSE_WITH_NOTIFICATIONS }, self.poll_soon.notified())

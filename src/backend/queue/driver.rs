@@ -105,7 +105,9 @@ impl PendingRequests {
 
     /// Cancels all requests except `request`.
     fn cancel(&mut self) {
-        (self.wait_until_first, self.renewal, self.watch) = (None, None, None);
+        self.wait_until_first = None;
+        self.renewal = None;
+        self.watch = None;
     }
 }
 
@@ -174,7 +176,8 @@ impl<C: Contender> Driver<C> {
         let start = params.clock.now();
         let mut outputs = Vec::new();
         let machine = QueuedAcquisition::new(&params.config, start, &mut outputs);
-        let (lock_name, config) = (params.lock_name.as_str(), &params.config);
+        let lock_name = params.lock_name.as_str();
+        let config = &params.config;
         params.record(QueueStep::Start { resource: lock_name, config, now: start });
         params.record_outputs(&outputs);
         let current_span = CurrentSpan::new(spans::attempt(lock_name, params.owner));
@@ -295,7 +298,8 @@ impl<C: Contender> Driver<C> {
     fn write_label(&mut self) {
         let Some(text) = &self.params.label else { return };
         let label = self.label.get_or_insert_with(|| Label::new(text, self.params.clock.unix_micros()));
-        let (label, contender) = (label.clone(), Arc::clone(&self.contender));
+        let label = label.clone();
+        let contender = Arc::clone(&self.contender);
         self.label_task = Some(tokio::spawn(async move { contender.write_label(&label).await }));
     }
 
@@ -392,7 +396,8 @@ impl<C: Contender> Driver<C> {
             Reply::Left(reply) => Input::Left(self.convert_reply(reply)),
         };
         self.handle(input);
-        let (lock_name, owner) = (self.params.lock_name.as_str(), self.params.owner.short());
+        let lock_name = self.params.lock_name.as_str();
+        let owner = self.params.owner.short();
         tracing::debug!(resource = lock_name, owner, answer = %input, "service answered");
         if matches!(input, Input::Left(Err(Fault::Failed))) && self.machine.is_done() {
             tracing::warn!(
@@ -447,7 +452,8 @@ impl<C: Contender> Driver<C> {
 
     /// Logs an event, and passes it to the caller.
     fn handle_event(&mut self, event: Event) {
-        let (lock_name, owner) = (self.params.lock_name.as_str(), self.params.owner.short());
+        let lock_name = self.params.lock_name.as_str();
+        let owner = self.params.owner.short();
         let clock = &self.params.clock;
         let elapsed = clock.now().since(self.start);
         match event {
@@ -466,7 +472,8 @@ impl<C: Contender> Driver<C> {
                     tracing::debug!(resource = lock_name, owner, ?handoff, "taken over");
                     metered!(handed_off(C::SERVICE, handoff));
                 }
-                let (lock_name, clock) = (lock_name.to_owned(), Arc::clone(clock));
+                let lock_name = lock_name.to_owned();
+                let clock = Arc::clone(clock);
                 let lease = Lease::new(lock_name, self.params.owner, Some(token), valid_until, cap, clock);
                 self.lease = Some(DriverLease::new(lease.clone()));
                 self.current_span.end("acquired");

@@ -19,7 +19,8 @@ pub(crate) fn split(address: &str) -> (&str, u16) {
 impl AddressFormat {
     /// The error for an invalid address. `position` is its position in the list, starting at 1.
     pub(crate) fn invalid(self, position: usize, reason: &str) -> ConfigError {
-        let (backend, expected) = (self.backend, self.expected);
+        let backend = self.backend;
+        let expected = self.expected;
         ConfigError::BadEndpoint { backend, place: position, reason: reason.to_owned(), expected }
     }
 
@@ -58,7 +59,8 @@ impl AddressFormat {
         }
         for (index, address) in addresses.iter().enumerate() {
             if let Some(first) = addresses[..index].iter().position(|before| before == address) {
-                let (first, second) = (first + 1, index + 1);
+                let first = first + 1;
+                let second = index + 1;
                 return Err(ConfigError::DuplicateNode { address: address.clone(), first, second });
             }
         }

@@ -264,7 +264,9 @@ impl<S: Service> Queue<S> {
     fn error(&self, options: &AcquireOptions, failed: Failed, waited: Duration) -> AcquireError {
         let lock_name = options.lock_name.clone();
         let quorum = Quorum::of(self.service.endpoints().len());
-        let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), 1);
+        let needed = quorum.needed();
+        let nodes = quorum.nodes();
+        let attempts = 1;
         let Failed { reason, report } = failed;
         match reason {
             AcquireFailure::Contended => {

@@ -27,7 +27,8 @@ pub(crate) fn encoded(name: &str) -> String {
 
 /// Reverses [`encoded`]. Returns `None` for invalid input.
 pub(crate) fn decoded(text: &str) -> Option<String> {
-    let (mut name, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut name = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     loop {
         rest = match rest {
             [] => return String::from_utf8(name).ok(),

@@ -48,7 +48,8 @@ async fn connect_to(
     class: Duration,
     node_timeout: Duration,
 ) -> Result<Client, Error> {
-    let (servers, lookup) = (&members.servers, members.repeated_lookup);
+    let servers = &members.servers;
+    let lookup = members.repeated_lookup;
     if servers.is_empty() {
         return Err(Error::NoHosts);
     }

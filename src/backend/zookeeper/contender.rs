@@ -58,7 +58,9 @@ impl From<Error> for WaitError {
 impl ZooKeeperContender {
     pub(super) fn new(sessions: Arc<Sessions>, queue_path: String, owner: Owner, ttl: Ttl) -> Self {
         let owner = owner.to_string();
-        let (session, path, predecessor) = (OnceLock::new(), OnceLock::new(), Mutex::default());
+        let session = OnceLock::new();
+        let path = OnceLock::new();
+        let predecessor = Mutex::default();
         Self {
             sessions,
             queue_path,
@@ -169,8 +171,9 @@ impl ZooKeeperContender {
         if stat.ephemeral_owner == 0 {
             return Err(WaitError::PersistentZnode(predecessor.to_owned()));
         }
-        let (mut own, mut other, mut ended) =
-            (pin!(own.changed()), pin!(other.changed()), pin!(session.ended()));
+        let mut own = pin!(own.changed());
+        let mut other = pin!(other.changed());
+        let mut ended = pin!(session.ended());
         loop {
             tokio::select! {
                 _ = &mut own => return Ok(()),

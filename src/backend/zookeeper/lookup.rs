@@ -99,7 +99,8 @@ async fn without_hung<'a, T, F: Future<Output = io::Result<T>>>(
         let lookup = resolve(server);
         lookups.push(async move { (server, lookup.await) });
     }
-    let (mut kept, mut found) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut found = 0;
     loop {
         let limit = if found < servers.len().div_ceil(2) { Duration::MAX } else { GRACE_PERIOD };
         let Ok(Some((server, answer))) = tokio::time::timeout(limit, lookups.next()).await else { break };

@@ -66,8 +66,10 @@ pub(super) fn queue(
     config.reject_redis_settings("zookeeper", false)?;
     let connect = config.zookeeper.as_ref().map_or("", |connect| connect.0.as_str());
     let zookeeper = ZooKeeper::new(connect, config.node_timeout, Arc::clone(&clock))?;
-    let (drift, prefix) = (config.drift, config.prefix);
-    let (recorder, mutants) = (config.recorder, config.mutants);
+    let drift = config.drift;
+    let prefix = config.prefix;
+    let recorder = config.recorder;
+    let mutants = config.mutants;
     let capabilities = ZooKeeper::capabilities(drift);
     Ok(Queue::new(zookeeper, Settings { drift, prefix, clock, entropy, capabilities, recorder, mutants }))
 }

@@ -99,7 +99,8 @@ impl Sessions {
         if self.servers.iter().all(|server| server.parse::<std::net::SocketAddr>().is_ok()) {
             return Ok(());
         }
-        let (class, started) = (timeouts::class(ttl.as_duration()), self.clock.now());
+        let class = timeouts::class(ttl.as_duration());
+        let started = self.clock.now();
         let opened = tokio::time::timeout(limit, Box::pin(self.prepare(class))).await;
         let Err(error) = opened.unwrap_or(Err(Error::Timeout)) else { return Ok(()) };
         Err(self
@@ -215,7 +216,8 @@ impl Sessions {
     }
 
     fn ensemble_report(&self, error: NodeError) -> Report {
-        let (address, answer) = (self.connect.clone(), NodeAnswer::Failed(error));
+        let address = self.connect.clone();
+        let answer = NodeAnswer::Failed(error);
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 

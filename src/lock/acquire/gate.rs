@@ -65,7 +65,8 @@ impl LockRequest {
         waiter: &mut LocalWaiter<'_>,
         refusal: impl Future<Output = ()>,
     ) -> Result<LockGuard, AcquireError> {
-        let (backend, latest_error) = (&self.locks.inner.backend, waiter.latest_error.clone());
+        let backend = &self.locks.inner.backend;
+        let latest_error = waiter.latest_error.clone();
         let started = backend.clock().now();
         // Try once before queuing, so that an outage is reported at once instead of waited out.
         if waiter.until_first.is_none() {

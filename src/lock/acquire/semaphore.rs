@@ -69,7 +69,8 @@ impl LockRequest {
         Box::pin(async move {
             let size = Size::new(permits).ok_or(ConfigError::Permits { given: permits, max: Size::MAX })?;
             let backend = &self.locks.inner.backend;
-            let (started, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
+            let started = backend.clock().now();
+            let waits = waits && self.max_attempts != Some(1);
             let deadline = self.timeout.filter(|_| waits).map(|timeout| started + timeout);
             self.locks.check_derived(&self.lock_name, &queue_name(&self.lock_name))?;
             let options = AcquireOptions {
@@ -145,7 +146,8 @@ impl PermitAcquisition<'_> {
     }
 
     async fn wait_as_first(&mut self, queue: &str) -> Result<LockGuard, AcquireError> {
-        let (request, now) = (self.request, self.backend.clock().now());
+        let request = self.request;
+        let now = self.backend.clock().now();
         let max_attempts = request.max_attempts.map(|max| max.saturating_sub(self.reads));
         // All permits announce their releases on one channel, so watching the first is enough.
         let options = AcquireOptions { max_attempts, ..self.permit(0) };
@@ -179,7 +181,8 @@ impl PermitAcquisition<'_> {
         match survey.advice(queued, chance) {
             _ if !survey.has_quorum() => Ok((Advice::Take(0), survey)),
             Advice::Mismatch(theirs) => {
-                let (lock_name, ours) = (self.request.lock_name.to_string(), self.size.get());
+                let lock_name = self.request.lock_name.to_string();
+                let ours = self.size.get();
                 Err(AcquireError::PermitsMismatch { resource: lock_name, ours, theirs: theirs.get() })
             }
             advice => Ok((advice, survey)),
@@ -204,8 +207,10 @@ impl PermitAcquisition<'_> {
     /// The request for the lock that orders the waiters.
     fn queue(&self, name: &str) -> LockRequest {
         let mut queue = self.request.clone().auto_extend(true).without_max_hold();
-        (queue.lock_name, queue.permits, queue.size, queue.portable) =
-            (name.into(), None, Some(self.size), false);
+        queue.lock_name = name.into();
+        queue.permits = None;
+        queue.size = Some(self.size);
+        queue.portable = false;
         queue.defaults.extend_interval = None;
         queue.defaults.ttl = queue.defaults.ttl.min(self.backend.semaphore_queue_ttl());
         queue.timeout = self.options.deadline.map(|at| at.since(self.backend.clock().now()));

@@ -21,7 +21,9 @@ impl LockRequest {
     pub(super) fn published_term(&self) -> BoxFuture<'_, Result<LockGuard, AcquireError>> {
         Box::pin(async move {
             let backend = &self.locks.inner.backend;
-            let (started, mut request, mut terms) = (backend.clock().now(), self.clone(), 0);
+            let started = backend.clock().now();
+            let mut request = self.clone();
+            let mut terms = 0;
             loop {
                 let term = request.wait_for_lock().await?;
                 if self.publish(&term).await {
@@ -40,8 +42,10 @@ impl LockRequest {
 
     /// Returns whether observers see the term.
     async fn publish(&self, term: &LockGuard) -> bool {
-        let (backend, clock) = (&self.locks.inner.backend, self.locks.clock());
-        let (end, mut pause) = (clock.now() + PUBLISH_TIMEOUT, FIRST_PAUSE);
+        let backend = &self.locks.inner.backend;
+        let clock = self.locks.clock();
+        let end = clock.now() + PUBLISH_TIMEOUT;
+        let mut pause = FIRST_PAUSE;
         loop {
             let is_last = clock.now() >= end;
             let seen = backend.inspect(&self.lock_name).await;

@@ -140,7 +140,8 @@ impl ValidatedPut {
             Embeddings::Set(embeddings) => Some(checked_embeddings(embeddings, dimension)?.to_vec()),
         };
         let expiry = if kind == PutKind::Set { put.expiry } else { Expiry::Never };
-        let (mut ttl, mut origin) = (None, put.origin);
+        let mut ttl = None;
+        let mut origin = put.origin;
         match expiry {
             Expiry::Never | Expiry::Keep => {}
             Expiry::After(duration) if duration.is_zero() || duration > MAX_TTL => {

@@ -52,7 +52,8 @@ impl StoreOptions {
     /// The certificates to trust at a `rediss://` server, in PEM: authorities, or the server's own. Default:
     /// the system's authorities.
     pub fn tls_authority(mut self, pem: impl Into<Vec<u8>>) -> Self {
-        (self.tls.authority, self.tls.authority_file) = (Some(pem.into()), None);
+        self.tls.authority = Some(pem.into());
+        self.tls.authority_file = None;
         self
     }
 
@@ -71,7 +72,8 @@ impl StoreOptions {
 
     /// The client certificate chain and its key in PEM, for a server that asks for one (`tls-auth-clients`).
     pub fn tls_identity(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
-        (self.tls.identity, self.tls.identity_files) = (Some((certificate.into(), key.into())), None);
+        self.tls.identity = Some((certificate.into(), key.into()));
+        self.tls.identity_files = None;
         self
     }
 

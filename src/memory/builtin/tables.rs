@@ -163,7 +163,8 @@ pub(in crate::memory) fn change_backend<T: Tables>(
 }
 
 fn find_replay<T: Tables>(tables: &T, batch: &ValidatedCommit) -> Result<Option<Committed>, T::Error> {
-    let (mut versions, mut first) = (Vec::new(), None);
+    let mut versions = Vec::new();
+    let mut first = None;
     for put in &batch.puts {
         let (version, receipt) = tables.find_operation(&put.key, batch.operation_id)?.unzip();
         versions.push(version.unwrap_or(0));

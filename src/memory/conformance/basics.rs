@@ -18,7 +18,8 @@ pub(super) async fn starts_empty(store: &dyn Store) -> CaseResult {
 }
 
 pub(super) async fn versions(store: &dyn Store) -> CaseResult {
-    let (key, value) = ("versions", b"\0\xff".to_vec());
+    let key = "versions";
+    let value = b"\0\xff".to_vec();
     expect!(store.write(key, Change::set(b"").expecting(1)).await? => Written::Missing { version: 0 });
     expect!(store.write(key, Change::set(&value).expecting(0)).await? => Written::Applied { version: 1 });
     expect!(store.write(key, Change::remove().expecting(0)).await?, Written::Conflict { value, version: 1 });
@@ -93,7 +94,8 @@ async fn outdated_reads_under(store: &dyn Store, key: &str, holder_of: fn(u64) -
 }
 
 pub(super) async fn deduplication(store: &dyn Store) -> CaseResult {
-    let (key, old) = ("deduplication", fence(1));
+    let key = "deduplication";
+    let old = fence(1);
     let first = Change::set(b"first").expecting(0).under(&old);
     store.write(key, first).await?;
     store.read(key, Some(&fence(2))).await?;
@@ -128,7 +130,8 @@ pub(super) async fn bad_input(store: &dyn Store) -> CaseResult {
 }
 
 pub(super) async fn backend_change(store: &dyn Store) -> CaseResult {
-    let (key, old) = ("backend", fence(9).for_lock("lock"));
+    let key = "backend";
+    let old = fence(9).for_lock("lock");
     let new = Fence::new(BackendId::new("other"), fence(1).token).for_lock("lock");
     store.write(key, Change::set(b"").under(&fence(8))).await?;
     store.read(key, Some(&old)).await?;

@@ -14,8 +14,12 @@ const HOUR: Duration = Duration::from_secs(3600);
 const TICK: Duration = Duration::from_millis(20);
 
 pub(super) async fn atomicity(store: &dyn Store) -> CaseResult {
-    let (a, b, c, operation) = ("atomic/a", "atomic/b", "atomic/c", new_operation());
-    let (old, new) = (fence(1), fence(2));
+    let a = "atomic/a";
+    let b = "atomic/b";
+    let c = "atomic/c";
+    let operation = new_operation();
+    let old = fence(1);
+    let new = fence(2);
     put(store, Put::set(b, b"old").under(&new)).await?;
     let conflict = Committed::Conflict { index: 1, version: 1, value: Some(b"old".to_vec()) };
     expect!(
@@ -94,19 +98,21 @@ pub(super) async fn stale_locks(store: &dyn Store) -> CaseResult {
 
 pub(super) async fn stamped_receipts(store: &dyn Store) -> CaseResult {
     // Reuse the key of the `deduplication` case, because its version is too large for a single byte.
-    let (last, operation) = (entry(store, "deduplication").await?, new_operation());
+    let last = entry(store, "deduplication").await?;
+    let operation = new_operation();
     let puts = [Put::set("stamp", b"").receipt(b"r").stamped(), Put::set(&last.key, b"")];
     store.commit(&puts, operation).await?;
-    let (versions, receipt) =
-        (vec![1, last.version + 1], [&b"r"[..], &(last.version + 1).to_be_bytes()].concat());
+    let versions = vec![1, last.version + 1];
+    let receipt = [&b"r"[..], &(last.version + 1).to_be_bytes()].concat();
     expect!(store.commit(&puts, operation).await?, Committed::Applied { versions, replayed: true, receipt });
     Ok(())
 }
 
 pub(super) async fn reservations(store: &dyn Store) -> CaseResult {
-    let (key, holder) = ("reservation", fence(1));
-    let (reserve, write) =
-        (|span| store.fetch(key, Fetch::default().under(&holder).reserving(span)), Put::set(key, b""));
+    let key = "reservation";
+    let holder = fence(1);
+    let reserve = |span| store.fetch(key, Fetch::default().under(&holder).reserving(span));
+    let write = Put::set(key, b"");
     reserve(HOUR).await?;
     expect!(put(store, write).await? => Committed::Applied { .. });
     expect!(put(store, write.yielding()).await? => Committed::Reserved { index: 0 });
@@ -122,7 +128,8 @@ pub(super) async fn reservations(store: &dyn Store) -> CaseResult {
 }
 
 pub(super) async fn metadata(store: &dyn Store) -> CaseResult {
-    let (key, embeddings) = ("meta/a", [vec![0.1, -2.5, 0.0], vec![1.0, 2.0, 3.0]]);
+    let key = "meta/a";
+    let embeddings = [vec![0.1, -2.5, 0.0], vec![1.0, 2.0, 3.0]];
     put(store, Put::set(key, b"1").embeddings(&embeddings).expiry(Expiry::After(HOUR))).await?;
     let first = entry(store, key).await?;
     expect!(first.embeddings, embeddings);
@@ -175,7 +182,8 @@ pub(super) async fn expiry(store: &dyn Store) -> CaseResult {
 }
 
 pub(super) async fn reserved_keys(store: &dyn Store) -> CaseResult {
-    let (key, visible) = (format!("{RESERVED}{}", "k".repeat(2000)), store.keys("", None, usize::MAX).await?);
+    let key = format!("{RESERVED}{}", "k".repeat(2000));
+    let visible = store.keys("", None, usize::MAX).await?;
     put(store, Put::set(&key, b"")).await?;
     expect!(store.keys("", None, usize::MAX).await?, visible);
     expect!(store.count("").await?, visible.len() as u64);
@@ -188,7 +196,8 @@ pub(super) async fn reserved_keys(store: &dyn Store) -> CaseResult {
 }
 
 pub(super) async fn bad_commits(store: &dyn Store) -> CaseResult {
-    let (good, bad) = (Put::set("bad/a", b""), Put::set("bad/b", b""));
+    let good = Put::set("bad/a", b"");
+    let bad = Put::set("bad/b", b"");
     for second in [good, bad.expiry(Expiry::After(Duration::ZERO)), bad.expiry(Expiry::After(Duration::MAX))]
     {
         expect!(store.commit(&[good, second], new_operation()).await => Err(StoreError::Invalid { .. }));

@@ -164,7 +164,9 @@ async fn resend<T, F>(
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let (mut resent, mut in_doubt, mut resend_budget) = (0, false, ResendBudget::new(&**memory.store()));
+    let mut resent = 0;
+    let mut in_doubt = false;
+    let mut resend_budget = ResendBudget::new(&**memory.store());
     loop {
         let sent_at = memory.clock.now();
         match request().await {

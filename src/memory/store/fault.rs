@@ -11,7 +11,8 @@ impl ErrorClass {
         store: &str,
         source: impl Into<Box<dyn Error + Send + Sync>>,
     ) -> StoreError {
-        let (store, source) = (store.to_owned(), source.into());
+        let store = store.to_owned();
+        let source = source.into();
         match self {
             Self::Transient => StoreError::Unavailable { store, source },
             Self::Permanent => StoreError::Refused { store, source },

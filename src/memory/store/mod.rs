@@ -285,7 +285,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 async fn default_reset_tokens<S: Store + ?Sized>(store: &S) -> Result<(), StoreError> {
     let Some(stored) = store.backend().await? else { return Ok(()) };
     let name = stored.as_str().strip_suffix(RESET_SUFFIX).unwrap_or(stored.as_str());
-    let (backend, temporary) = (BackendId::new(name), BackendId::new(format!("{name}{RESET_SUFFIX}")));
+    let backend = BackendId::new(name);
+    let temporary = BackendId::new(format!("{name}{RESET_SUFFIX}"));
     store.change_backend(&backend, &temporary).await?;
     store.change_backend(&temporary, &backend).await
 }
@@ -330,7 +331,9 @@ async fn default_search<S: Store + ?Sized>(store: &S, query: &Query) -> Result<P
     if !query.is_listing() {
         return search_by_scan(store, query).await;
     }
-    let (mut pager, mut after, end) = (Pager::new(query), query.after.clone(), query.range().to);
+    let mut pager = Pager::new(query);
+    let mut after = query.after.clone();
+    let end = query.range().to;
     let options = Fetch { embeddings: query.embeddings, ..Fetch::default() };
     let page_size = query.limit.min(KEYS_PER_REQUEST) + 1;
     loop {
@@ -351,7 +354,9 @@ async fn default_search<S: Store + ?Sized>(store: &S, query: &Query) -> Result<P
 }
 
 pub(super) async fn default_count<S: Store + ?Sized>(store: &S, prefix: &str) -> Result<u64, StoreError> {
-    let (mut count, mut after, end) = (0, None::<String>, Query::prefix(prefix).range().to);
+    let mut count = 0;
+    let mut after = None::<String>;
+    let end = Query::prefix(prefix).range().to;
     loop {
         let mut keys = store.keys(prefix, after.as_deref(), KEYS_PER_REQUEST).await?;
         keys.retain(|key| *key < end);
@@ -364,7 +369,8 @@ pub(super) async fn default_count<S: Store + ?Sized>(store: &S, prefix: &str) ->
 }
 
 async fn default_count_unembedded<S: Store + ?Sized>(store: &S, prefix: &str) -> Result<u64, StoreError> {
-    let (mut count, mut listing) = (0, Query::prefix(prefix).limit(KEYS_PER_REQUEST).with_embeddings());
+    let mut count = 0;
+    let mut listing = Query::prefix(prefix).limit(KEYS_PER_REQUEST).with_embeddings();
     loop {
         let Page { mut entries, more } = store.search(&listing).await?;
         count += entries.iter().filter(|entry| entry.embeddings.is_empty()).count() as u64;
@@ -388,7 +394,9 @@ pub(super) async fn search_by_scan<S: Store + ?Sized>(store: &S, query: &Query) 
         embeddings: query.embeddings && !query.newest_first,
         ..Query::prefix(&query.prefix).limit(500).max_bytes(1 << 20)
     };
-    let (mut pager, mut skip, mut newest) = (Pager::new(query), query.offset, BinaryHeap::new());
+    let mut pager = Pager::new(query);
+    let mut skip = query.offset;
+    let mut newest = BinaryHeap::new();
     loop {
         let Page { entries, more } = store.search(&listing).await?;
         listing.after = entries.last().map(|entry| entry.key.clone());

@@ -142,7 +142,8 @@ impl<'a> UpdateDriver<'a> {
                 // earlier write.
                 let accepts_value = !self.steps.is_idempotent();
                 let Inheritance { value, lease } = queue_entry.begin(&mut self.steps.machine, accepts_value);
-                (self.value, self.lease) = (value, lease);
+                self.value = value;
+                self.lease = lease;
             }
         })
     }
@@ -178,7 +179,8 @@ impl<'a> UpdateDriver<'a> {
 
     /// Runs the work while the key stays reserved. Returns `None` if the lease ends first.
     async fn compute<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        let (interrupted, computed) = (self.interrupted(), CancellationToken::new());
+        let interrupted = self.interrupted();
+        let computed = CancellationToken::new();
         let is_locked = self.lease.is_some() || is_under_lock();
         let computing = async {
             let _done = computed.clone().drop_guard();
@@ -197,7 +199,8 @@ impl<'a> UpdateDriver<'a> {
     fn advance(&mut self) -> BoxFuture<'_, Option<Outcome>> {
         Box::pin(async move {
             loop {
-                let (finished_entry, sent_at) = (self.advance_queue(), self.memory.clock.now());
+                let finished_entry = self.advance_queue();
+                let sent_at = self.memory.clock.now();
                 let result = match self.steps.machine.step() {
                     Step::Done(outcome) => return Some(outcome),
                     Step::Compute => return None,
@@ -260,7 +263,8 @@ impl<'a> UpdateDriver<'a> {
     }
 
     async fn acquire(&mut self) -> Result<Event, UpdateError> {
-        let (memory, conflicts) = (self.memory, self.steps.machine.conflicts());
+        let memory = self.memory;
+        let conflicts = self.steps.machine.conflicts();
         let locks = memory.locks.as_ref().ok_or(UpdateError::NoLocks)?;
         let locks_later = match memory.limits.rule {
             Some(_) => conflicts > 0,
@@ -409,7 +413,8 @@ impl<'a> UpdateDriver<'a> {
     }
 
     fn updated(&self, version: u64) -> Updated {
-        let (conflicts, fenced) = (self.steps.machine.conflicts(), self.steps.machine.leases_lost());
+        let conflicts = self.steps.machine.conflicts();
+        let fenced = self.steps.machine.leases_lost();
         let inherited = self.steps.machine.has_inherited_lease();
         let locked = inherited || self.conflicts_before_lock.is_some();
         let waited = inherited || self.waited || (locked && self.time_queued.is_some());

@@ -138,7 +138,9 @@ impl Drop for Reservation {
         if self.is_active
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (store, key, fence) = (Arc::clone(&self.store), self.key.clone(), self.fence.clone());
+            let store = Arc::clone(&self.store);
+            let key = self.key.clone();
+            let fence = self.fence.clone();
             runtime.spawn(async move { store.fetch(&key, renewing(&fence, Duration::ZERO)).await });
         }
     }

@@ -44,7 +44,8 @@ impl UpdateLog<'_> {
     }
 
     pub(super) fn resending(&self, error: &StoreError, sent: u32) {
-        let (store, key) = (self.memory.store.name(), self.key);
+        let store = self.memory.store.name();
+        let key = self.key;
         tracing::debug!(store, key, error = with_causes(error), sent, "retrying the store request");
         metered!(retried(store, "store"));
         if sent >= RESEND_LOG_THRESHOLD
@@ -56,7 +57,8 @@ impl UpdateLog<'_> {
 
     pub(super) fn fenced(&self, fence: Option<&Fence>, seen: FencingToken) {
         if let Some(suppressed) = self.memory.permit_warning(WarningCause::Fenced) {
-            let (store, key) = (self.memory.store.name(), self.key);
+            let store = self.memory.store.name();
+            let key = self.key;
             let token = fence.map(|fence| fence.token.get());
             tracing::warn!(
                 store,

@@ -103,8 +103,10 @@ impl SharedMemory {
             backoff: Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(200) },
             rule: None,
         };
-        let (clock, entropy) = (Arc::new(SystemClock::default()), Arc::new(SystemEntropy::default()));
-        let (locked_keys, warnings) = (Arc::default(), Arc::default());
+        let clock = Arc::new(SystemClock::default());
+        let entropy = Arc::new(SystemEntropy::default());
+        let locked_keys = Arc::default();
+        let warnings = Arc::default();
         Self {
             base_store: Arc::clone(&store),
             store,
@@ -123,14 +125,16 @@ impl SharedMemory {
     /// Adds the locks that [`Strategy::Locked`] and [`Strategy::Adaptive`] need. A key's lock has the
     /// key's name, or `memory:KEY` if that name is reserved.
     pub fn with_locks(mut self, locks: DistributedLock) -> Self {
-        (self.locks, self.queues) = (Some(locks), Arc::default());
+        self.locks = Some(locks);
+        self.queues = Arc::default();
         self
     }
 
     /// Guards all keys with the one lock of this name, instead of one lock for each key. Locked updates
     /// of different keys then wait for each other.
     pub fn one_lock(mut self, lock_name: &str) -> Self {
-        (self.lock_name, self.queues) = (Some(Arc::from(lock_name)), Arc::default());
+        self.lock_name = Some(Arc::from(lock_name));
+        self.queues = Arc::default();
         self
     }
 
@@ -162,7 +166,8 @@ impl SharedMemory {
     /// Overrides the clock for pauses, and for the timestamps that [`recipes`](super::recipes) record.
     /// Default: the system clock.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        (self.clock, self.queues) = (clock, Arc::default());
+        self.clock = clock;
+        self.queues = Arc::default();
         self
     }
 

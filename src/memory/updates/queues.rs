@@ -49,7 +49,8 @@ impl UpdateQueues {
         strategy: Strategy,
         clock: &'a dyn Clock,
     ) -> QueueEntry<'a> {
-        let (now, wakeup) = (clock.now(), Arc::default());
+        let now = clock.now();
+        let wakeup = Arc::default();
         let mut queues = self.0.lock();
         let queue = queues.entry(key.to_owned()).or_insert_with(|| KeyQueue {
             machine: Queue::new(Limits::DEFAULT, now),
@@ -140,7 +141,8 @@ impl QueueEntry<'_> {
     /// Releases a lease that no update has inherited by `time`; see [`Queue::expire`]. One timer covers all
     /// handovers of the lease.
     fn expire_at(&self, time: Timestamp) {
-        let (queues, key) = (Arc::clone(self.queues), self.key.to_owned());
+        let queues = Arc::clone(self.queues);
+        let key = self.key.to_owned();
         let timer = self.clock.sleep(time.since(self.clock.now()));
         tokio::spawn(async move {
             timer.await;

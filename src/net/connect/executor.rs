@@ -59,7 +59,8 @@ impl Executor {
         if !self.is_background() {
             return work.await;
         }
-        let (runtime, stop) = (Handle::current(), CancellationToken::new());
+        let runtime = Handle::current();
+        let stop = CancellationToken::new();
         let _cancel_on_drop = stop.clone().drop_guard();
         let output =
             tokio::task::spawn_blocking(move || runtime.block_on(stop.run_until_cancelled(work))).await?;
@@ -68,7 +69,8 @@ impl Executor {
 
     fn background(&self) -> Option<&Handle> {
         if self.background.get().is_none() {
-            let (current, mut only_runtime) = (Handle::try_current().ok()?, self.only_runtime.lock());
+            let current = Handle::try_current().ok()?;
+            let mut only_runtime = self.only_runtime.lock();
             match &*only_runtime {
                 Some(only_runtime) if only_runtime.id() == current.id() => {}
                 Some(only_runtime) if !has_shut_down(only_runtime) => {

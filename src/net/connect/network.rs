@@ -112,7 +112,8 @@ impl Network {
         provider: &Arc<dyn CredentialsProvider>,
         address: &str,
     ) -> Result<Credentials, String> {
-        let (provider, owned_address) = (Arc::clone(provider), address.to_owned());
+        let provider = Arc::clone(provider);
+        let owned_address = address.to_owned();
         let call = self.executor.isolate(async move { provider.credentials(&owned_address).await });
         let credentials = self.setup.step(Step::Credentials, address, call).await;
         credentials.map_err(|error| format!("cannot get credentials: {error}"))

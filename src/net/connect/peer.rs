@@ -52,7 +52,8 @@ impl Addresses {
     /// Watches the name for a connection to one of the addresses.
     pub(crate) fn peer(&self, address: SocketAddr) -> Peer {
         let Some(name) = self.name.clone() else { return Peer::default() };
-        let (is_cached, watch) = (self.is_cached, Arc::new(MoveWatch::default()));
+        let is_cached = self.is_cached;
+        let watch = Arc::new(MoveWatch::default());
         let shared = Arc::clone(&watch);
         let task = tokio::spawn(async move {
             let follows =

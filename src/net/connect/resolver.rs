@@ -148,7 +148,8 @@ impl HostName {
 
     /// The first answer of the running lookups, which callers share.
     fn look_up(self: &Arc<Self>) -> BoxFuture<'static, LookupResult> {
-        let (mut running, now) = (self.running.lock(), self.clock.now());
+        let mut running = self.running.lock();
+        let now = self.clock.now();
         if running.len() < MAX_LOOKUPS
             && running.last().is_none_or(|(started, _)| now.since(*started) >= HUNG_AFTER)
         {

@@ -12,7 +12,8 @@ pub(crate) async fn repeat_once<T, E>(
     is_broken: impl Fn(&E) -> bool,
     second: impl Future<Output = Result<T, E>>,
 ) -> (Result<T, E>, bool) {
-    let (mut first, mut second) = (pin!(first), pin!(second));
+    let mut first = pin!(first);
+    let mut second = pin!(second);
     let early = match tokio::time::timeout(silence_timeout, &mut first).await {
         Err(_) if !is_silent() => Ok((&mut first).await),
         early => early,

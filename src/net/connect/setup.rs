@@ -79,7 +79,8 @@ impl Setup {
 
     /// The state, with its extension up to date. Every change must go through this.
     fn updated_state(&self) -> MutexGuard<'_, State> {
-        let (mut state, now) = (self.state.lock(), self.clock.now());
+        let mut state = self.state.lock();
+        let now = self.clock.now();
         if let Some(since) = state.updated_at.replace(now).filter(|_| state.pauses_timeouts()) {
             state.extension += now.since(since);
         }
@@ -92,12 +93,13 @@ impl Setup {
         subject: &str,
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let (step_id, started) = ((step, subject.to_owned()), self.clock.now());
+        let step_id = (step, subject.to_owned());
+        let started = self.clock.now();
         let running = StepGuard(self, (step_id.clone(), started));
         self.updated_state().running.push(running.1.clone());
         let result = timeout(self.limit, work).await;
-        let (is_quick, has_failed) =
-            (self.clock.now().since(started) < SLOW_THRESHOLD, !matches!(result, Ok(Ok(_))));
+        let is_quick = self.clock.now().since(started) < SLOW_THRESHOLD;
+        let has_failed = !matches!(result, Ok(Ok(_)));
         match result.is_err() || if is_quick { step == Step::Tls } else { has_failed } {
             true => self.updated_state().suspect.insert(step_id.clone()),
             false => self.updated_state().suspect.remove(&step_id),
@@ -113,7 +115,10 @@ impl Setup {
         work: impl Future<Output = T>,
     ) -> Result<T, Elapsed> {
         let extension = || self.updated_state().extension;
-        let (mut work, before, mut waited, mut remaining) = (pin!(work), extension(), Duration::ZERO, limit);
+        let mut work = pin!(work);
+        let before = extension();
+        let mut waited = Duration::ZERO;
+        let mut remaining = limit;
         loop {
             let span = remaining.max(limit / 8);
             let result = timeout(span, &mut work).await;

@@ -117,7 +117,8 @@ impl<D: Dial> Slot<D> {
             attempts: 0,
             is_shared: false,
         };
-        let (dialer, state) = (Arc::new(dialer), Mutex::new(state));
+        let dialer = Arc::new(dialer);
+        let state = Mutex::new(state);
         Arc::new(Self {
             dialer,
             network,
@@ -130,9 +131,12 @@ impl<D: Dial> Slot<D> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<D>> {
-        let (is_shared, mut state) = (self.network.executor.is_shared(), self.state.lock());
+        let is_shared = self.network.executor.is_shared();
+        let mut state = self.state.lock();
         if is_shared && !std::mem::replace(&mut state.is_shared, true) {
-            (state.latest, state.awaited, state.slow) = (None, None, Vec::new());
+            state.latest = None;
+            state.awaited = None;
+            state.slow = Vec::new();
             self.changed.notify_waiters();
         }
         state
@@ -215,7 +219,8 @@ impl<D: Dial> Slot<D> {
         is_broken: impl Fn(&D::Error) -> bool,
         request: impl Fn(Opened<D>) -> F,
     ) -> Result<T, D::Error> {
-        let (clock, request) = (&self.network.clock, &request);
+        let clock = &self.network.clock;
+        let request = &request;
         let send = |open: Opened<D>, note: fn(&RoundTrip, Duration)| async move {
             let sent = clock.now();
             let reply = request(Arc::clone(&open)).await?;
@@ -264,8 +269,10 @@ impl<D: Dial> Slot<D> {
         let should_dial =
             state.slow.is_empty() || is_due || !self.network.setup.is_running(Step::Credentials);
         let task = AttemptHandle { slot: Arc::downgrade(self), id };
-        let (dialer, network) = (Arc::clone(&self.dialer), Arc::clone(&self.network));
-        let (attempt_timeout, limit) = (self.attempt_timeout, self.limit());
+        let dialer = Arc::clone(&self.dialer);
+        let network = Arc::clone(&self.network);
+        let attempt_timeout = self.attempt_timeout;
+        let limit = self.limit();
         let attempt = async move {
             let mut dialing = if should_dial { dialer.dial() } else { Box::pin(std::future::pending()) };
             let result = timeout(attempt_timeout, &mut dialing).await.ok();
@@ -302,7 +309,9 @@ impl<D: Dial> AttemptHandle<D> {
     /// Publishes a result, or a timeout for `None`. Returns whether the attempt continues.
     fn report(&self, result: Option<Result<D::Connection, D::Error>>, may_continue: bool) -> bool {
         let Some(slot) = self.slot.upgrade() else { return false };
-        let (now, is_timeout, mut state) = (slot.network.clock.now(), result.is_none(), slot.state());
+        let now = slot.network.clock.now();
+        let is_timeout = result.is_none();
+        let mut state = slot.state();
         let Some((attempt, was_slow)) = self.unregister(&mut state) else { return false };
         state.outcomes += 1;
         let previous = state.latest.take().and_then(Result::err);
@@ -311,7 +320,9 @@ impl<D: Dial> AttemptHandle<D> {
                 let open =
                     Open { connection, generation: state.outcomes, since: now, activity: Activity::new(now) };
                 slot.dialer.opened(&open);
-                (state.awaited, state.slow, state.overlap_until) = (None, Vec::new(), None);
+                state.awaited = None;
+                state.slow = Vec::new();
+                state.overlap_until = None;
                 Ok(Arc::new(open))
             }
             Err(error) => {

@@ -104,7 +104,8 @@ fn refuse_unsupported(all: &Parameters) -> Result<(), String> {
 
 /// The part of the configuration that all hosts share.
 fn shared_config(all: &Parameters) -> Result<Config, String> {
-    let (mut pairs, mut config) = (String::new(), Config::new());
+    let mut pairs = String::new();
+    let mut config = Config::new();
     for (name, library_name) in FORWARDED_PARAMETERS {
         let Some(value) = all.get(name) else { continue };
         pairs += &format!("{library_name}='{}' ", value.replace('\\', r"\\").replace('\'', r"\'"));
@@ -129,7 +130,9 @@ fn shared_config(all: &Parameters) -> Result<Config, String> {
 }
 
 fn hosts(all: &Parameters, shared_config: &Config) -> Result<Vec<Config>, String> {
-    let (names, addresses, ports) = (all.list("host"), all.list("hostaddr"), all.list("port"));
+    let names = all.list("host");
+    let addresses = all.list("hostaddr");
+    let ports = all.list("port");
     let count = names.len().max(addresses.len()).max(1);
     if !lengths_fit([names.len(), addresses.len(), ports.len()]) {
         return Err("the lists of host, hostaddr and port have different lengths".to_owned());

@@ -139,7 +139,8 @@ impl Encryption {
 /// `tls` with the files that `parameters` name.
 fn files(parameters: &Parameters, mut tls: Tls) -> Tls {
     if let Some(file) = parameters.get("sslrootcert") {
-        (tls.authority, tls.authority_file) = (None, (file != "system").then(|| file.into()));
+        tls.authority = None;
+        tls.authority_file = (file != "system").then(|| file.into());
     }
     if let (Some(certificate), Some(key)) = (parameters.get("sslcert"), parameters.get("sslkey")) {
         tls.identity_files = Some((certificate.into(), key.into()));
@@ -163,7 +164,8 @@ fn with_environment(settings: &Settings, named: &Tls) -> Tls {
         tls.keeps_system_authorities |= settings.url_names_host;
     }
     if omits_identity(&settings.all) {
-        (tls.identity, tls.identity_files) = (None, None);
+        tls.identity = None;
+        tls.identity_files = None;
     } else if tls.identity.is_none() && tls.identity_files.is_none() {
         tls.identity_files = file("sslcert", "postgresql.crt").zip(file("sslkey", "postgresql.key"));
     }

@@ -41,7 +41,8 @@ impl Settings {
                 variables("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
             explicit.fill_defaults(service_named(&name, own.into_iter().chain(system))?);
         }
-        let (mut all, mut fallback_user) = (explicit.clone(), None);
+        let mut all = explicit.clone();
+        let mut fallback_user = None;
         for (name, variable) in
             KNOWN_PARAMETERS.iter().filter(|(name, it)| !it.is_empty() && !explicit.has(name))
         {

@@ -37,7 +37,8 @@ impl From<std::io::Error> for ConnectError {
 
 impl From<Error> for ConnectError {
     fn from(error: Error) -> Self {
-        let (class, text) = (classify(&error).unwrap_or(ErrorClass::Transient), with_causes(&error));
+        let class = classify(&error).unwrap_or(ErrorClass::Transient);
+        let text = with_causes(&error);
         if class == ErrorClass::Tls {
             let text = match advice::for_tls(&text) {
                 None => format!("{text} ({})", encryption::ADVICE),

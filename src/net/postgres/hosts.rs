@@ -61,7 +61,8 @@ impl Hosts {
             LoadBalanceHosts::Random => random_bits() as usize % count,
             _ => self.preferred.load(Ordering::Relaxed),
         };
-        let (mut untried, mut attempts) = (first..first + count, FuturesUnordered::new());
+        let mut untried = first..first + count;
+        let mut attempts = FuturesUnordered::new();
         let mut has_failed = vec![false; count];
         let attempt = |index: usize, is_retry: bool| {
             let dialing = dial(self.configs[index].clone());
@@ -92,7 +93,8 @@ impl Hosts {
                     if error.class == ErrorClass::Transient {
                         attempts.push(attempt(index, true));
                     }
-                    let (host, cause) = (address(&self.configs[index]), with_causes(&*error.source));
+                    let host = address(&self.configs[index]);
+                    let cause = with_causes(&*error.source);
                     match error.class == ErrorClass::Transient {
                         true => tracing::debug!(host, cause, "skipping a PostgreSQL host"),
                         false => tracing::warn!(host, cause, "skipping a PostgreSQL host"),

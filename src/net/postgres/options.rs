@@ -2,7 +2,8 @@
 
 /// The value that `options` gives to a setting, by `-c NAME=VALUE` or `--NAME=VALUE`.
 pub(super) fn setting(options: &str, wanted: &str) -> Option<String> {
-    let (mut words, mut found) = (words(options).into_iter(), None);
+    let mut words = words(options).into_iter();
+    let mut found = None;
     while let Some(word) = words.next() {
         let assignment = match word.strip_prefix("-c").or_else(|| word.strip_prefix("--")) {
             Some("") => words.next().unwrap_or_default(),
@@ -19,7 +20,9 @@ pub(super) fn setting(options: &str, wanted: &str) -> Option<String> {
 
 /// Splits at whitespace that no backslash precedes, as the server does.
 fn words(options: &str) -> Vec<String> {
-    let (mut chars, mut words, mut word) = (options.chars(), Vec::new(), String::new());
+    let mut chars = options.chars();
+    let mut words = Vec::new();
+    let mut word = String::new();
     while let Some(char) = chars.next() {
         match char {
             '\\' => word.extend(chars.next()),

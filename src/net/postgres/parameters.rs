@@ -147,7 +147,8 @@ impl Parameters {
         let (authority, database) = before_query.split_once('/').unwrap_or((before_query, ""));
         let (credentials, servers) = authority.split_once('@').unwrap_or(("", authority));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+        let mut hosts = Vec::new();
+        let mut ports = Vec::new();
         for server in servers.split(',').filter(|_| !servers.is_empty()) {
             let (host, port) = host_and_port(server)?;
             hosts.push(decoded(host));
@@ -159,13 +160,17 @@ impl Parameters {
             }
         }
         // Repeated parameters add to the lists if their lengths then fit. libpq keeps only the last.
-        let (mut last_hosts, mut last_addresses) = (hosts.clone(), Vec::new());
-        let (mut addresses, mut last_ports, mut follows_password) = (Vec::new(), None, false);
+        let mut last_hosts = hosts.clone();
+        let mut last_addresses = Vec::new();
+        let mut addresses = Vec::new();
+        let mut last_ports = None;
+        let mut follows_password = false;
         let elements =
             |value: &[u8]| value.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect::<Vec<_>>();
         for pair in pairs() {
             let (name, value) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED_FORMAT}"))?;
-            let (name, value) = (String::from_utf8_lossy(&decoded(name)).into_owned(), decoded(value));
+            let name = String::from_utf8_lossy(&decoded(name)).into_owned();
+            let value = decoded(value);
             match name.as_str() {
                 "host" => {
                     hosts.retain(|host| !host.is_empty());
@@ -186,7 +191,8 @@ impl Parameters {
         if ports.len() != count {
             ports.clone_from(&last_ports);
         }
-        let (mut lists, last) = ([hosts, addresses, ports], [last_hosts, last_addresses, last_ports]);
+        let mut lists = [hosts, addresses, ports];
+        let last = [last_hosts, last_addresses, last_ports];
         if lengths_fit(lists.each_ref().map(Vec::len)) {
             self.overridden =
                 lists.iter().zip(&last).map(|(all, last)| all.len() - last.len()).max().unwrap_or(0);
@@ -203,13 +209,15 @@ impl Parameters {
     }
 
     fn read_pairs(&mut self, text: &str) -> Result<(), String> {
-        let (mut rest, mut follows_password) = (text.trim_ascii_start(), false);
+        let mut rest = text.trim_ascii_start();
+        let mut follows_password = false;
         while !rest.is_empty() {
             let pair = rest.split_once('=').map(|(name, after)| (name.trim_ascii_end(), after));
             let (name, after) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED_FORMAT}"))?;
             let after = after.trim_ascii_start();
             let is_quoted = after.starts_with('\'');
-            let (mut chars, mut value) = (after[usize::from(is_quoted)..].chars(), String::new());
+            let mut chars = after[usize::from(is_quoted)..].chars();
+            let mut value = String::new();
             loop {
                 match chars.next() {
                     Some('\\') => value.extend(chars.next()),

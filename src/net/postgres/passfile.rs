@@ -34,7 +34,8 @@ fn find(content: &[u8], wanted: [&str; 4]) -> Option<Vec<u8>> {
 
 /// The first field without its escapes, and what follows its colon.
 fn field(line: &[u8]) -> (Vec<u8>, Option<&[u8]>) {
-    let (mut bytes, mut text) = (line.iter(), Vec::new());
+    let mut bytes = line.iter();
+    let mut text = Vec::new();
     while let Some(byte) = bytes.next() {
         match byte {
             b':' => return (text, Some(bytes.as_slice())),

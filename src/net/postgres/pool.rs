@@ -228,7 +228,8 @@ impl Connector {
     ) -> Result<Session, ConnectError> {
         let requested =
             |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
-        let (search_path, role) = (requested("search_path"), requested("role"));
+        let search_path = requested("search_path");
+        let role = requested("role");
         let Opened { client, messages, tls, peer } = Box::pin(self.login.open(config)).await?;
         let is_open = Arc::new(AtomicBool::new(false));
         let client = ClientWrapper::new(client, self.drive(messages, inbox.cloned(), Arc::clone(&is_open)));
@@ -238,10 +239,12 @@ impl Connector {
         if !row.try_get::<_, bool>(2)? {
             return Err(ConnectError::permanent("client_encoding is not UTF8; a pooler may have dropped it"));
         }
-        let (primary_id, read_committed, misdirected) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
+        let primary_id = row.try_get(0)?;
+        let read_committed = row.try_get(1)?;
+        let misdirected = row.try_get(3)?;
         is_open.store(true, Ordering::Relaxed);
-        let (activity, is_shared) =
-            (Activity::new(self.network.clock.now()), self.network.executor.is_background());
+        let activity = Activity::new(self.network.clock.now());
+        let is_shared = self.network.executor.is_background();
         Ok(Session {
             client,
             primary_id,
@@ -264,7 +267,9 @@ impl Connector {
         inbox: Option<NotificationSender>,
         is_open: Arc<AtomicBool>,
     ) -> JoinHandle<()> {
-        let (server, pool, idle_timeout) = (self.name.clone(), Arc::clone(&self.pool), self.idle_timeout);
+        let server = self.name.clone();
+        let pool = Arc::clone(&self.pool);
+        let idle_timeout = self.idle_timeout;
         let has_warned = Arc::clone(&self.has_warned);
         tokio::spawn(async move {
             let mut checks = interval(idle_timeout / 4);
@@ -306,7 +311,8 @@ impl Connector {
 
     /// Asks the server, in the background, to stop a statement that nobody waits for.
     pub(crate) fn cancel(&self, session: &Session, limit: Duration) {
-        let (token, tls) = (session.client.cancel_token(), session.tls.clone());
+        let token = session.client.cancel_token();
+        let tls = session.tls.clone();
         tokio::spawn(tokio::time::timeout(limit, async move {
             match tls {
                 Some(tls) => token.cancel_query(tls).await,

@@ -50,7 +50,8 @@ impl Trust {
         of_system: Vec<CertificateDer<'static>>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<Self, String> {
-        let (mut private, mut system) = (RootCertStore::empty(), RootCertStore::empty());
+        let mut private = RootCertStore::empty();
+        let mut system = RootCertStore::empty();
         for authority in &named {
             private.add(authority.clone()).map_err(|error| format!("the TLS authority: {error}"))?;
         }

@@ -176,7 +176,8 @@ impl Replicas {
         replication: &mut Replication,
         connection: &mut impl ConnectionLike,
     ) -> Result<(), NodeError> {
-        let (required, timeout) = (replication.required(), self.timeout);
+        let required = replication.required();
+        let timeout = self.timeout;
         if required == 0 {
             return Ok(());
         }

@@ -90,7 +90,8 @@ impl Target {
                 "its TLS settings cannot be used: pass certificates to tls_authority and tls_identity".into(),
             );
         }
-        let (seeds, wait) = (vec![info.clone()], Wait::Replicas(0));
+        let seeds = vec![info.clone()];
+        let wait = Wait::Replicas(0);
         Ok(Self {
             topology: Topology::Standalone,
             seeds,

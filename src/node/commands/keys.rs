@@ -43,7 +43,8 @@ fn expire(call: &mut Call<'_>, from: u64) -> Result<Reply, ErrorReply> {
     let invalid = || ErrorReply::from(format!("ERR invalid expire time in '{name}' command"));
     let from = i64::try_from(from).unwrap_or(i64::MAX);
     let end = call.integer(2)?.checked_add(from).ok_or_else(invalid)?;
-    let (key, keyspace) = (&call.args[1], &mut call.state.keyspace);
+    let key = &call.args[1];
+    let keyspace = &mut call.state.keyspace;
     let end = u64::try_from(end).unwrap_or(0);
     let alive = if end <= keyspace.now() { keyspace.remove(key) } else { keyspace.expire_at(key, end) };
     Ok(Reply::flag(alive))
@@ -59,7 +60,8 @@ pub(super) fn keys(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
 pub(super) fn scan(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
     let cursor: Option<u64> = std::str::from_utf8(&call.args[1]).ok().and_then(|cursor| cursor.parse().ok());
     cursor.ok_or(ErrorReply::new("ERR invalid cursor"))?;
-    let (mut pattern, mut kind) = (None, None);
+    let mut pattern = None;
+    let mut kind = None;
     for at in (2..call.args.len()).step_by(2) {
         let value = call.args.get(at + 1).ok_or(ErrorReply::SYNTAX)?;
         match call.word(at).as_str() {

@@ -39,7 +39,8 @@ fn run(call: &mut Call<'_>, digest: &str, text: &Bytes, count: usize) -> Result<
         return outcome;
     }
     if let Some(text) = lock_scripts::mutated(call.state.keyspace.mutants, digest) {
-        let (digest, text) = (&sha1_smol::Sha1::from(&text).digest().to_string(), text.as_bytes());
+        let digest = &sha1_smol::Sha1::from(&text).digest().to_string();
+        let text = text.as_bytes();
         return lua::run(call, &ScriptCall { digest, text, keys, argv });
     }
     lua::run(call, &ScriptCall { digest, text, keys, argv })

@@ -53,6 +53,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
 /// Returns seconds and microseconds, from the clock by which keys expire.
 pub(super) fn time(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
     let now = call.now();
-    let (seconds, micros) = (now / 1_000, now % 1_000 * 1_000);
+    let seconds = now / 1_000;
+    let micros = now % 1_000 * 1_000;
     Ok(Reply::Array(vec![Reply::bulk(seconds.to_string()), Reply::bulk(micros.to_string())]))
 }

@@ -38,7 +38,8 @@ pub(super) fn zrange(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
         5 if call.word(4) == "withscores" => true,
         _ => return Err(ErrorReply::SYNTAX),
     };
-    let (start, stop) = (call.integer(2)?, call.integer(3)?);
+    let start = call.integer(2)?;
+    let stop = call.integer(3)?;
     let members = call.state.keyspace.sorted_set(&call.args[1])?;
     let len = members.map_or(0, |members| members.len() as i64);
     let [start, stop] = [start, stop].map(|index| if index < 0 { index + len } else { index });
@@ -71,8 +72,10 @@ pub(super) fn zrangebylex(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
 }
 
 fn range<'a>(call: &'a Call<'_>) -> Result<impl Iterator<Item = &'a Bytes> + use<'a>, ErrorReply> {
-    let (min, max) = (&call.args[2], &call.args[3]);
-    let (from, to) = ((bound(min)?, Bound::Unbounded), (Bound::Unbounded, bound(max)?));
+    let min = &call.args[2];
+    let max = &call.args[3];
+    let from = (bound(min)?, Bound::Unbounded);
+    let to = (Bound::Unbounded, bound(max)?);
     let members = call.state.keyspace.sorted_set(&call.args[1])?.filter(|_| min != "+" && max != "-");
     let members = members.map(|members| members.by_member(from)).into_iter().flatten();
     Ok(members.take_while(move |member| to.contains(*member)))

@@ -64,7 +64,8 @@ fn expiry_time(amount: i64, unit: i64, from: u64) -> Result<u64, ErrorReply> {
 
 pub(super) fn set(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
     let options = SetOptions::parse(call)?;
-    let (key, data) = (&call.args[1], &call.args[2]);
+    let key = &call.args[1];
+    let data = &call.args[2];
     let keyspace = &mut call.state.keyspace;
     if options.only_if_absent && keyspace.contains(key) {
         return Ok(Reply::Null);

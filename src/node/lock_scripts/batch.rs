@@ -15,7 +15,8 @@ use crate::proto::wait::waitlist::scripts::TURN_PREFIX;
 
 pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     let members = batch::members(script, keys, argv)?;
-    let (record, grants) = (keys.get(members.len()), script == Script::AcquireMany);
+    let record = keys.get(members.len());
+    let grants = script == Script::AcquireMany;
     // The whole call is left to Lua if any member would be.
     for Member { lock, detail, .. } in &members {
         str::from_utf8(lock).ok()?;

@@ -20,7 +20,8 @@ pub(super) type Outcome = Option<Result<Reply, ErrorReply>>;
 pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     match (script, keys, argv) {
         (Script::Acquire, [lock, record], [owner_arg, ttl_arg, slot, hint, entry @ ..]) => {
-            let (owner, ttl) = (owner(owner_arg)?, ttl(ttl_arg)?);
+            let owner = owner(owner_arg)?;
+            let ttl = ttl(ttl_arg)?;
             let operation = match &hint[..] {
                 b"-1" => Operation::Restore { owner, ttl },
                 hint => Operation::Acquire { owner, ttl, hint: parse_u64(hint)? },
@@ -54,7 +55,8 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
                 epoch => (Some(record.first()?), Some(parse_u64(epoch)?)),
             };
             let ending = [Ending::Released, Ending::Broken].into_iter().find(|one| ending == one.as_str())?;
-            let (owner, tombstone) = (owner(owner_arg)?, Tombstone { ending, ttl: ttl(ttl_arg)?, unless });
+            let owner = owner(owner_arg)?;
+            let tombstone = Tombstone { ending, ttl: ttl(ttl_arg)?, unless };
             // If the tombstone's key has another type, Lua produces the error.
             state.keyspace.string(&store::tombstone(owner)).ok()?;
             release(state, lock, record, Operation::End { owner, tombstone }, [channel, notice])

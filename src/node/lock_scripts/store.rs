@@ -147,7 +147,8 @@ impl Store for LockStore<'_> {
             longest: self.number_field(b"ttl").unwrap_or(0),
             trusts_restarts: self.field(b"restarts").is_some_and(|restarts| restarts == TRUSTED),
         });
-        let (epoch, joining) = (self.number_field(b"vote"), self.number_field(b"claim"));
+        let epoch = self.number_field(b"vote");
+        let joining = self.number_field(b"claim");
         Ok(Record { epoch, joining, high: self.number_field(b"high"), terms })
     }
 
@@ -244,7 +245,8 @@ impl Entries for LockStore<'_> {
     }
 
     fn end(&mut self, owner: Owner, ending: Ending, ttl_ms: u64) {
-        let (key, end) = (tombstone(owner), self.keyspace.now() + ttl_ms);
+        let key = tombstone(owner);
+        let end = self.keyspace.now() + ttl_ms;
         if self.keyspace.expiry(&key).flatten().is_none_or(|old| old < end) {
             let first = self.keyspace.string(&key).ok().flatten().cloned();
             self.keyspace.put_string(&key, first.as_deref().unwrap_or(ending.as_str().as_bytes()), Some(end));

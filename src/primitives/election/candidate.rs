@@ -90,7 +90,8 @@ impl Candidate {
     async fn acquire(&mut self) -> Result<Input, AcquireError> {
         let guard = self.request.clone().acquire().await?;
         let (token, fence) = guard.token().zip(guard.fence()).ok_or(CLASSIC_MODE_ERROR)?;
-        let (lease, stop) = (guard.lease().clone(), guard.cancellation_token());
+        let lease = guard.lease().clone();
+        let stop = guard.cancellation_token();
         let valid = lease.is_held();
         self.held = Some((guard, Term { lease, token, fence, stop, tasks: TaskTracker::new() }));
         Ok(Input::Granted { valid })

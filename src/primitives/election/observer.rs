@@ -142,7 +142,8 @@ impl LeaderWatch {
 async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
     election.check()?;
     let Election { locks, name, .. } = election;
-    let (start, quorum) = (locks.clock().now(), locks.quorum());
+    let start = locks.clock().now();
+    let quorum = locks.quorum();
     let inspection = locks.inspect(name).await?;
     let lock = Overview::of(&inspection, quorum);
     if matches!(lock.state, LockState::Held | LockState::Free) {
@@ -157,8 +158,11 @@ async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, Acquir
     let failures = inspection.into_iter().filter_map(|NodeReport { node, address, answer }| {
         Some(NodeReport { node, address, answer: NodeAnswer::Failed(answer.err()?) })
     });
-    let (resource, report) = (name.clone(), Report::from_iter(failures));
-    let (needed, nodes, waited) = (quorum.needed(), quorum.nodes(), locks.clock().now().since(start));
+    let resource = name.clone();
+    let report = Report::from_iter(failures);
+    let needed = quorum.needed();
+    let nodes = quorum.nodes();
+    let waited = locks.clock().now().since(start);
     Err(match lock.state {
         LockState::NotALock => AcquireError::NotALock { resource, report },
         _ if quorum.is_blocked_by(refusals) => AcquireError::Unusable { resource, needed, nodes, report },

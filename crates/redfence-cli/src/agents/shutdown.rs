@@ -20,7 +20,8 @@ impl Shutdown {
     /// Listens for signals from now on.
     pub(super) fn listen() -> Self {
         let shutdown = Self::default();
-        let (listener, stop) = (shutdown.clone(), signals::stop());
+        let listener = shutdown.clone();
+        let stop = signals::stop();
         tokio::spawn(async move {
             let exit = stop.await;
             let _ = listener.exit.set(exit);

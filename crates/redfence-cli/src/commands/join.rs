@@ -34,8 +34,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) async fn run(global: &GlobalArgs, args: JoinArgs) -> Result<Exit, Failure> {
     // Disable background joins, which would compete with this one.
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
-    let (addresses, clock) = (locks.addresses(), SystemClock::default());
-    let (deadline, mut last) = (clock.now() + args.timeout, None);
+    let addresses = locks.addresses();
+    let clock = SystemClock::default();
+    let deadline = clock.now() + args.timeout;
+    let mut last = None;
     let older = older_nodes(&locks).await?;
     let mut awaited = Nodes::EMPTY;
     loop {
@@ -75,7 +77,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: JoinArgs) -> Result<Exit, Fai
 
 pub(crate) async fn init(global: &GlobalArgs, args: InitArgs) -> Result<Exit, Failure> {
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
-    let (addresses, lost) = (locks.addresses(), nodes::by_addresses(&locks, &args.without)?);
+    let addresses = locks.addresses();
+    let lost = nodes::by_addresses(&locks, &args.without)?;
     let floor = args.floor.unwrap_or_else(|| SystemClock::default().unix_micros());
     let bootstrap = FirstStart { floor, trust_restarts: args.trust_restarts };
     let print_step = |step| {
@@ -209,7 +212,8 @@ fn report(
                     )
                 }
             };
-            let (floor, epoch) = (Some(floor), Some(epoch));
+            let floor = Some(floor);
+            let epoch = Some(epoch);
             (JoinReport { schema, outcome: "joined", nodes: names(admitted), floor, epoch }, text)
         }
         JoinOutcome::Started { floor } => {

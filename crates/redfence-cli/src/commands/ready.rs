@@ -76,7 +76,8 @@ pub(crate) async fn run(global: &GlobalArgs, mut args: ReadyArgs) -> Result<Exit
             }
             _ => None,
         };
-        let (node, rejoin_in_ms) = (report.address.clone(), rejoin_in.map(output::millis));
+        let node = report.address.clone();
+        let rejoin_in_ms = rejoin_in.map(output::millis);
         NodeReadiness { node, votes: reason.is_none(), rejoin_in_ms, reason }
     };
     let nodes: Vec<_> = inspections.iter().map(describe).collect();

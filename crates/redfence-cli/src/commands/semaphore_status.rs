@@ -57,7 +57,8 @@ pub(super) async fn run(global: &GlobalArgs, resource: &str, permits: u32) -> Re
         first.into_iter().chain(Waiter::all(&queue)).collect()
     });
     let count = |state| inspections.iter().filter(|(lock, _)| lock.state == state).count();
-    let (held, unknown) = (count(LockState::Held), count(LockState::Unknown));
+    let held = count(LockState::Held);
+    let unknown = count(LockState::Unknown);
     let permit = |(permit, (lock, resource)): (u32, (Overview, String))| Permit {
         permit,
         resource,
@@ -93,14 +94,16 @@ fn size(lock: &Overview) -> Option<Size> {
 }
 
 fn print(status: &Status<'_>) {
-    let (mut table, now) = (output::table(&["permit", "state", "holder", "since", "left"]), clock::wall());
+    let mut table = output::table(&["permit", "state", "holder", "since", "left"]);
+    let now = clock::wall();
     for permit in &status.permits {
         let (holder, since) = permit.holder.display_parts(now);
         let left = permit.remaining_ms.map_or("-".to_owned(), |left| format!("{left} ms"));
         table.add_row([permit.permit.to_string(), permit.state.clone(), holder, since, left]);
     }
     output::line(table);
-    let (resource, all) = (output::escaped(status.resource), status.permits.len());
+    let resource = output::escaped(status.resource);
+    let all = status.permits.len();
     let unknown = match status.permits.iter().filter(|permit| permit.state == "unknown").count() {
         0 => String::new(),
         count => format!(", {count} unknown"),

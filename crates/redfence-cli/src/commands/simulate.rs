@@ -109,7 +109,10 @@ fn print_csv(summary: &Summary) {
     let Summary { strategy, workers, ops_per_worker, expected, .. } = summary;
     let fault = summary.fault.as_deref().unwrap_or_default().replace(',', "+");
     for (number, run) in summary.runs.iter().enumerate() {
-        let (number, lost, wall_ms, acquisitions) = (number + 1, run.lost, run.wall_ms, run.acquisitions);
+        let number = number + 1;
+        let lost = run.lost;
+        let wall_ms = run.wall_ms;
+        let acquisitions = run.acquisitions;
         output::line(format_args!(
             "{number},{strategy},{fault},{workers},{ops_per_worker},{expected},{},{lost},{wall_ms},{acquisitions},{},{},{}",
             run.final_value, run.retries, run.conflicts, run.fenced_rejections

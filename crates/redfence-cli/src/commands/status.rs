@@ -74,7 +74,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
     let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());
     let broken = known.filter_map(|node| node.broken.as_ref()).max_by_key(|reason| reason.since);
     let broken = broken.map(|reason| Holder::of(Some(reason)));
-    let (advice, availability) = (inspections.advice(), inspections.availability());
+    let advice = inspections.advice();
+    let availability = inspections.availability();
     let remedy = remedy::of_errors(inspections.iter().filter_map(|node| node.answer.as_ref().err()));
     let mut nodes: Vec<_> = inspections.into_iter().map(node_status).collect();
     if locks.backend_name() != "redlock" {

@@ -137,7 +137,8 @@ fn draw(
     keys: &[u32],
     svg: &mut String,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let (width, height) = (280 * keys.len() as u32, 240 * work_durations.len() as u32 + 40);
+    let width = 280 * keys.len() as u32;
+    let height = 240 * work_durations.len() as u32 + 40;
     let root = SVGBackend::with_string(svg, (width, height)).into_drawing_area();
     root.fill(&WHITE)?;
     let (legend, plots) = root.split_vertically(40);

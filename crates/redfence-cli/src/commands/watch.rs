@@ -39,7 +39,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: WatchArgs) -> Result<Exit, Fa
             let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());
             let number = known.filter_map(|node: &Inspection| node.counter).max();
             let at = humantime::format_rfc3339_millis(clock::wall()).to_string();
-            let (state, remaining_ms) = (lock.state.to_string(), lock.remaining.map(output::millis));
+            let state = lock.state.to_string();
+            let remaining_ms = lock.remaining.map(output::millis);
             let change = LockChange { schema: "redfence.watch/1", at, state, holder, number, remaining_ms };
             print(global, &change)?;
             last = now;

@@ -127,7 +127,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: DoctorArgs) -> Result<Exit, F
         let findings =
             &[Vec::from_iter(missing), test_lock.add_failure(server.findings()), store_findings].concat();
         let deployment = server.replication().map(Deployment::of_postgres);
-        let (nodes, trial_ms) = (vec![server.row()], test_lock.elapsed.map(millis));
+        let nodes = vec![server.row()];
+        let trial_ms = test_lock.elapsed.map(millis);
         let notes = server.note().into_iter().collect();
         return report(
             global,
@@ -136,7 +137,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: DoctorArgs) -> Result<Exit, F
     }
     locks.admin().connect(locks.quorum().all()).await;
     let inspections = locks.inspect(test_lock::NAME).await?;
-    let (outage, availability) = (rules::outage(&inspections), inspections.availability());
+    let outage = rules::outage(&inspections);
+    let availability = inspections.availability();
     let are_new = rules::are_new(&inspections);
     let timeout = global.node_timeout.max(MIN_TIMEOUT);
     let is_current = inspections.count(|node| node.as_ref().is_ok_and(|node| node.older_format)) == 0;

@@ -154,8 +154,8 @@ async fn connect(
     timeout: Duration,
 ) -> Option<(MultiplexedConnection, AbortOnDropHandle<()>)> {
     let stream = locks.admin().connect_timeout(node, timeout * 2).await.ok()?;
-    let (logged_in, config) =
-        (RedisConnectionInfo::default().set_skip_set_lib_name(), AsyncConnectionConfig::new());
+    let logged_in = RedisConnectionInfo::default().set_skip_set_lib_name();
+    let config = AsyncConnectionConfig::new();
     let opening = MultiplexedConnection::new_with_config(
         &logged_in,
         stream,
@@ -189,11 +189,13 @@ impl NodeInfo {
     ) -> Option<ClockSample> {
         let mut best: Option<ClockSample> = None;
         for _ in 0..TIME_REQUESTS {
-            let (local_unix, started_at) = (clock.unix_micros(), clock.now());
+            let local_unix = clock.unix_micros();
+            let started_at = clock.now();
             let reply: (u64, u64) = redis::cmd("TIME").query_async(connection).await.ok()?;
             let elapsed = clock.now().since(started_at);
             self.round_trips.push(elapsed);
-            let (round_trip, half) = (elapsed.as_secs_f64(), elapsed.as_secs_f64() / 2.0);
+            let round_trip = elapsed.as_secs_f64();
+            let half = elapsed.as_secs_f64() / 2.0;
             if best.as_ref().is_none_or(|best| round_trip < best.round_trip) {
                 best = Some(ClockSample {
                     local_monotonic: seconds(started_at.as_micros()) + half,

@@ -244,7 +244,8 @@ fn check_persistence(node: &NodeInfo) -> Option<Finding> {
 }
 
 fn check_memory(node: &NodeInfo) -> Option<Finding> {
-    let (used, limit) = (node.number("used_memory")?, node.number("maxmemory")?);
+    let used = node.number("used_memory")?;
+    let limit = node.number("maxmemory")?;
     let full = node.eviction_policy()? == "noeviction" && limit > 0 && used >= limit / 10 * 9;
     full.then(|| {
         let why = "a full node refuses to lock";

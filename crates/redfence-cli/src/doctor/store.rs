@@ -91,7 +91,8 @@ async fn inspect(
     options: StoreOptions,
     requirement: StoreRequirement,
 ) -> (Option<Summary>, Vec<Finding>) {
-    let (options, mut findings) = (options.existing_only(), Vec::new());
+    let options = options.existing_only();
+    let mut findings = Vec::new();
     let is_unused = |error: &StoreError| {
         requirement == StoreRequirement::Optional && matches!(error, StoreError::Denied { .. })
     };

@@ -29,8 +29,8 @@ impl TestLockResult {
         let known =
             findings.iter().any(|finding| finding.severity == Severity::Problem || finding.check == "empty");
         if let Some(error) = self.error.as_ref().filter(|_| !known) {
-            let (why, next) =
-                ("no lock can be acquired now", "do what the message says, then run redfence doctor again");
+            let why = "no lock can be acquired now";
+            let next = "do what the message says, then run redfence doctor again";
             findings.insert(0, finding(Severity::Problem, "trial", error.clone(), why, next));
         }
         findings

@@ -57,7 +57,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit,
         return page::serve(global, locks, store, health, args.port.unwrap_or(0), !args.no_browser).await;
     }
     let mut selection = Selection::default();
-    (selection.filter, selection.limit) = (args.filter.unwrap_or_default(), args.limit);
+    selection.filter = args.filter.unwrap_or_default();
+    selection.limit = args.limit;
     let collector = Collector::new(locks, store, health);
     let overview = output::with_wait_notice("collecting the overview", collector.collect(&selection)).await;
     match global.json {

@@ -38,7 +38,8 @@ pub(super) async fn serve(
     let server = server
         .map_err(|error| Failure::new(Exit::Configuration, error).next("omit --port, or use another"))?;
     drop(tokens);
-    let (url, stopped) = (format!("{}/overview#token={token}", server.url()), signals::stop());
+    let url = format!("{}/overview#token={token}", server.url());
+    let stopped = signals::stop();
     match global.json {
         true => output::json(&json!({ "schema": "redfence.overview-page/1", "url": url }))?,
         false => output::line(&url),

@@ -44,7 +44,8 @@ impl Store for RemoteStore {
 
     fn capabilities(&self) -> Capabilities {
         let mut capabilities = Capabilities::default();
-        (capabilities.transactions, capabilities.vector_search) = (true, self.description.vector_search);
+        capabilities.transactions = true;
+        capabilities.vector_search = self.description.vector_search;
         capabilities.computed_embeddings = self.description.computed_embeddings;
         capabilities
     }

@@ -30,7 +30,8 @@ pub(crate) fn embedder(server: &StoreServer) -> Embedder {
 /// Registers this service with the server, and again after each restart. The registration lasts as long as
 /// the pool's idle connection.
 pub(crate) async fn register(server: &StoreServer, service: EmbeddingsService) {
-    let (pool, socket) = (pool(server), server.socket.clone());
+    let pool = pool(server);
+    let socket = server.socket.clone();
     // The connection comes first, so that no restart after the registration is missed.
     let mut connection = UnixStream::connect(&socket).await;
     pool.register(&service).await;

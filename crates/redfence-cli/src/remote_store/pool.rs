@@ -42,7 +42,8 @@ impl ConnectionPool {
         line.push(b'\n');
         let timeout =
             self.timeout.saturating_add(Duration::from_secs((line.len() / BYTES_PER_SECOND) as u64));
-        let (mut in_doubt, mut cause) = (false, io::Error::from(io::ErrorKind::TimedOut));
+        let mut in_doubt = false;
+        let mut cause = io::Error::from(io::ErrorKind::TimedOut);
         let attempts = async {
             while !in_doubt {
                 match self.exchange(&line, || in_doubt = !request.is_repeatable()).await {

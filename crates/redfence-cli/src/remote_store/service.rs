@@ -54,7 +54,8 @@ impl StoreService {
     }
 
     async fn serve(self, stream: DuplexStream) -> io::Result<()> {
-        let (mut stream, connection) = (BufReader::with_capacity(BUFFER_BYTES, stream), Arc::new(()));
+        let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+        let connection = Arc::new(());
         loop {
             let mut line = Vec::new();
             stream.read_until(b'\n', &mut line).await?;
@@ -90,7 +91,9 @@ impl StoreService {
             Request::Fetch { key, fence, embeddings, reserve, renew } => {
                 let mut options = Fetch::default();
                 options.fence = fence.as_ref().map(|fence| &fence.0);
-                (options.embeddings, options.reserve, options.renew) = (embeddings, reserve, renew);
+                options.embeddings = embeddings;
+                options.reserve = reserve;
+                options.renew = renew;
                 encoded(store.fetch(&key, options).await.map(Read::from))
             }
             Request::Commit { puts, operation } => {

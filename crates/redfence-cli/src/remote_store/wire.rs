@@ -189,7 +189,9 @@ impl Put {
         put.fence = self.fence.as_ref().map(|fence| &fence.0);
         put.source = self.source.as_ref();
         put.embeddings = self.embeddings.as_deref().map_or(Embeddings::Keep, Embeddings::Set);
-        (put.expected, put.stamped, put.yields) = (self.expected, self.stamped, self.yields);
+        put.expected = self.expected;
+        put.stamped = self.stamped;
+        put.yields = self.yields;
         put.expiry(self.expiry).receipt(&self.receipt.0).with_origin(self.origin)
     }
 }
@@ -218,7 +220,9 @@ impl From<memory::Entry> for Entry {
 impl From<Entry> for memory::Entry {
     fn from(sent: Entry) -> Self {
         let mut entry = Self::new(sent.key, sent.value.0, sent.version);
-        (entry.embeddings, entry.score, entry.ttl) = (sent.embeddings, sent.score, sent.ttl);
+        entry.embeddings = sent.embeddings;
+        entry.score = sent.score;
+        entry.ttl = sent.ttl;
         entry.source = sent.source;
         [entry.created_at, entry.updated_at, entry.expires_at] = sent.times;
         entry

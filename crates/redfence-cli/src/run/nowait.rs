@@ -24,7 +24,8 @@ pub(super) async fn acquire<T, F: Future<Output = Result<T, AcquireError>>>(
 ) -> Result<T, AcquireError> {
     let clock = SystemClock::default();
     let deadline = clock.now() + cap * 2 + MARGIN;
-    let (mut announced, mut retried) = (false, false);
+    let mut announced = false;
+    let mut retried = false;
     loop {
         let result = attempt().await;
         let Err(AcquireError::NoQuorum { report, .. }) = &result else { return result };

@@ -23,7 +23,9 @@ impl Process {
         let (name, rest) = rest.rsplit_once(") ")?;
         let mut fields = rest.split(' ').skip(1);
         let mut number = || fields.next()?.parse().ok();
-        let (parent, group, session) = (number()?, number()?, number()?);
+        let parent = number()?;
+        let group = number()?;
+        let session = number()?;
         Some(Self { id: id.parse().ok()?, name: name.to_owned(), parent, group, session })
     }
 }

@@ -125,7 +125,9 @@ struct Reaper {
 impl Reaper {
     /// Monitors the job. Returns true if the supervisor sent [`Instruction::Exit`], and false if it died.
     async fn monitor(mut self, mut deadline: Option<Timestamp>) -> bool {
-        let (mut supervised, mut killing, mut gone) = (true, false, false);
+        let mut supervised = true;
+        let mut killing = false;
+        let mut gone = false;
         let mut retry = MIN_KILL_INTERVAL;
         loop {
             if killing && !gone {

@@ -49,7 +49,8 @@ impl<'a> Request<'a> {
     /// Waits until `--timeout`. Starts again if one lock is lost during the wait for another.
     pub(super) async fn acquire(&self) -> Result<HeldLocks, AcquireError> {
         let clock = SystemClock::default();
-        let (started_at, mut left) = (clock.now(), self.args.timeout);
+        let started_at = clock.now();
+        let mut left = self.args.timeout;
         loop {
             let result = self.acquire_within(left).await;
             left = self.args.timeout.map(|timeout| timeout.saturating_sub(clock.now().since(started_at)));

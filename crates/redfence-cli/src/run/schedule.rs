@@ -60,7 +60,8 @@ impl Schedule {
             return Err(Failure::new(Exit::Usage, what).next(next));
         }
         let margin = (args.ttl / 20).min(Duration::from_secs(1));
-        let (on_lost, max_hold) = (args.on_lost, args.max_hold);
+        let on_lost = args.on_lost;
+        let max_hold = args.max_hold;
         Ok(Self { on_lost, grace, margin, max_hold, end: NEVER, stage: Stage::Running })
     }
 

@@ -67,7 +67,8 @@ impl LeaseState {
         let private = Permissions::from_mode(0o700);
         let folder = tempfile::Builder::new().prefix("redfence-run-").permissions(private).tempdir();
         let folder = folder.map_err(|error| warn_of_write_error(&error)).ok();
-        let (all, is_multi_lock) = (held.leases().to_vec(), matches!(held, HeldLocks::All(..)));
+        let all = held.leases().to_vec();
+        let is_multi_lock = matches!(held, HeldLocks::All(..));
         let lease = all.iter().find(|lease| lease.resource() == lock_name).unwrap_or(held).clone();
         Self {
             lease,

@@ -66,7 +66,8 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
         return Ok(());
     }
     let encloses = async |name: &str| is_held_by_enclosing_run(locks, name).await;
-    let (mut blocked_name, mut why) = (None, "locks are not reentrant");
+    let mut blocked_name = None;
+    let mut why = "locks are not reentrant";
     if let Some(permits) = args.permits {
         for index in 0..permits {
             if !encloses(&permit_name(&args.resource, index)).await {
@@ -82,7 +83,8 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
     }
     for index in (0..MAX_READERS).filter(|_| args.write) {
         if blocked_name.is_none() && encloses(&reader_name(&args.resource, index)).await {
-            (blocked_name, why) = (Some(&args.resource), "a read lock cannot be upgraded");
+            blocked_name = Some(&args.resource);
+            why = "a read lock cannot be upgraded";
         }
     }
     let Some(lock_name) = blocked_name else { return Ok(()) };

@@ -50,7 +50,8 @@ pub(super) async fn open(
     let node: Arc<dyn Connector> =
         DurableNode::start(NodeOptions::new().aof(folder.join("node.aof"))).map_err(failed)?;
     let mut global = global.clone().without_node_files();
-    (global.nodes, global.backend) = (Some(ADDRESS.to_owned()), None);
+    global.nodes = Some(ADDRESS.to_owned());
+    global.backend = None;
     global.allow_weak_quorum = true;
     let locks =
         nodes::client_with(&global, |builder| builder.clock(Arc::clone(clock)).connector(Arc::clone(&node)))?;

@@ -214,7 +214,8 @@ fn fit_connections_to_file_limit(wanted: u64) -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     /// File descriptors that are kept for nodes, stores and credentials.
     const RESERVED_FILES: u64 = 128;
-    let (limit, needed) = (getrlimit(Resource::Nofile), wanted + RESERVED_FILES);
+    let limit = getrlimit(Resource::Nofile);
+    let needed = wanted + RESERVED_FILES;
     let Some(current) = limit.current.filter(|current| *current < needed) else { return wanted };
     let raised = limit.maximum.map_or(needed, |maximum| maximum.min(needed));
     let files =

@@ -54,7 +54,8 @@ impl ServerHandle {
         held: Option<&str>,
     ) -> Result<Self, Error> {
         let clock = SystemClock::default();
-        let (path, until) = (paths.file(files::CLIENTS), clock.now() + STOP_TIMEOUT);
+        let path = paths.file(files::CLIENTS);
+        let until = clock.now() + STOP_TIMEOUT;
         if held.is_some_and(|held| !is_fifo_of(&paths, held)) {
             return Err(Error::Deleted(paths.directory));
         }

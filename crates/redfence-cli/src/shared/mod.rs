@@ -109,8 +109,8 @@ async fn start(
     let server = upgrade::accept(&handle.paths, &running)?.clone();
     global.outdated_server = upgrade::advice(&handle, &running);
     if global.store_url.as_deref() != Some("in-process") {
-        let (socket, announcement) =
-            (handle.paths.socket(files::STORE_SOCKET)?, handle.paths.file(files::LOCK));
+        let socket = handle.paths.socket(files::STORE_SOCKET)?;
+        let announcement = handle.paths.file(files::LOCK);
         global.store_server = Some(StoreServer { socket, announcement, timeout: STORE_TIMEOUT });
     }
     Ok((handle, server))

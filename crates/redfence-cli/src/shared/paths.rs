@@ -131,7 +131,8 @@ impl ServerPaths {
 
     /// Reasons why other processes with the same name may not share this one's locks.
     pub(super) fn warnings(&self, settings: &Settings) -> Vec<String> {
-        let (requested, mut warnings) = (self.requested.display(), Vec::new());
+        let requested = self.requested.display();
+        let mut warnings = Vec::new();
         if self.directory != self.requested && !settings.is_stateless() {
             warnings.push(format!(
                 "{requested} could not be created, so an earlier release has put the locks and the memory in {}, \

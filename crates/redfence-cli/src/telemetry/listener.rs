@@ -30,7 +30,8 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 pub(super) async fn serve(listener: TcpListener, metrics: PrometheusHandle) {
-    let (mut upkeep, mut server) = (tokio::time::interval(UPKEEP_INTERVAL), http1::Builder::new());
+    let mut upkeep = tokio::time::interval(UPKEEP_INTERVAL);
+    let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).half_close(true);
     loop {
         tokio::select! {

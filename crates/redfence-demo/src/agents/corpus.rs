@@ -82,7 +82,8 @@ impl Corpus {
     /// [`AgentsError::Vectors`] names the line.
     pub fn from_lines(lines: &str) -> Result<Self, AgentsError> {
         let mut documents = Vec::new();
-        let (mut keys, mut dimension) = (BTreeSet::new(), None);
+        let mut keys = BTreeSet::new();
+        let mut dimension = None;
         for (number, record) in records(lines)? {
             let invalid = |problem: String| AgentsError::Vectors { line: number, problem };
             let given: VectorLine = serde_json::from_str(record).map_err(|error| invalid(message(&error)))?;
@@ -117,7 +118,8 @@ impl Corpus {
 
 /// Splits a file into JSON values, each with the line on which it starts.
 fn records(file: &str) -> Result<Vec<(usize, &str)>, AgentsError> {
-    let (mut line, mut counted) = (1, 0);
+    let mut line = 1;
+    let mut counted = 0;
     let mut line_of = |part: &str| {
         let start = part.as_ptr().addr() - file.as_ptr().addr();
         line += file[counted..start].matches('\n').count();
@@ -141,7 +143,8 @@ fn message(error: &serde_json::Error) -> String {
 }
 
 fn check(given: &VectorLine, dimension: usize) -> Result<(), String> {
-    let (bytes, numbers) = (given.key.len(), given.embedding.len());
+    let bytes = given.key.len();
+    let numbers = given.embedding.len();
     if bytes == 0 || bytes > MAX_KEY_BYTES || given.key.contains('\0') {
         return Err(format!("key of {bytes} bytes; use 1 to {MAX_KEY_BYTES} bytes, none of them zero"));
     }

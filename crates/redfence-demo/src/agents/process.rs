@@ -53,7 +53,8 @@ impl Process {
         let failed = |source| failure(name, "started", source);
         let mut child = command.spawn().map_err(failed)?;
         let closed = || failed(io::ErrorKind::BrokenPipe.into());
-        let (stdin, stdout) = (child.stdin.take(), child.stdout.take().ok_or_else(closed)?);
+        let stdin = child.stdin.take();
+        let stdout = child.stdout.take().ok_or_else(closed)?;
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {

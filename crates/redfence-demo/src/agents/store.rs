@@ -92,7 +92,8 @@ impl DocumentStore {
     /// [`AgentsError::NotFilled`].
     pub async fn check(&self) -> Result<StoreSummary, AgentsError> {
         let manifest = self.manifest().await?;
-        let (versions, listed) = (self.versions().await?, self.topics_by_document().await?);
+        let versions = self.versions().await?;
+        let listed = self.topics_by_document().await?;
         let mut documents =
             Documents { expected: manifest.documents.len() as u64, present: 0, lost: 0, duplicated: 0 };
         for (key, topic) in &manifest.documents {
@@ -125,7 +126,8 @@ impl DocumentStore {
         version: u64,
     ) -> Result<Written<Vec<u8>>, AgentsError> {
         let value = serde_json::to_vec(&StoredDocument { text: document.text.clone(), by: by.to_owned() })?;
-        let (key, vector) = (document_key(&document.key), document.vector());
+        let key = document_key(&document.key);
+        let vector = document.vector();
         // All attempts share one operation ID, so a write whose reply was lost takes effect once.
         let change = Change::set(&value).under(fence).expecting(version);
         let mut attempts_left = 8;
@@ -146,7 +148,8 @@ impl DocumentStore {
     ) -> Result<u32, AgentsError> {
         let topic = topic_key(&document.topic);
         let updated = self.memory.update(&topic, Strategy::Optimistic, |value| {
-            let (working, key) = (work(), document.key.clone());
+            let working = work();
+            let key = document.key.clone();
             async move {
                 let mut keys = parsed_list(value)?;
                 if keys.contains(&key) {

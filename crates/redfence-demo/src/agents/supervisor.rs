@@ -169,7 +169,8 @@ struct Run<'a, S, N> {
 
 impl<'a, S: Fn(&str) -> Command, N: FnMut(Event)> Run<'a, S, N> {
     fn new(supervisor: &'a Supervisor, start: S, on_event: N, sender: EventSender) -> Self {
-        let (kill_pending, freeze_pending) = (supervisor.kill, supervisor.freeze);
+        let kill_pending = supervisor.kill;
+        let freeze_pending = supervisor.freeze;
         Self {
             supervisor,
             start,

@@ -94,7 +94,8 @@ impl Worker {
                 AddOutcome::Reassigned => return Ok(()),
             }
         }
-        let (pace, entropy) = (self.pace, Arc::clone(&self.entropy));
+        let pace = self.pace;
+        let entropy = Arc::clone(&self.entropy);
         // Updating a topic's list takes a tenth of the time of the work on a document.
         let conflicts =
             self.store.add_to_topic(&document, || tokio::time::sleep(pace.draw(&*entropy) / 10)).await?;

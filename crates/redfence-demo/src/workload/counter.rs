@@ -129,7 +129,8 @@ impl CounterHandle {
         token: Option<FencingToken>,
         operation_id: Operation,
     ) -> Result<CounterReply, ExperimentError> {
-        let (fence, text) = (self.fence(token), value.to_string());
+        let fence = self.fence(token);
+        let text = value.to_string();
         let change = Change {
             value: Some(text.as_bytes()),
             fence: fence.as_ref(),

@@ -146,7 +146,8 @@ impl Experiment {
     }
 
     fn check_fault(&self, fault: Fault, is_embedded: bool) -> Result<(), ExperimentError> {
-        let (given, min) = (self.nodes.len(), fault.min_nodes());
+        let given = self.nodes.len();
+        let min = fault.min_nodes();
         // A pause only needs a worker; all other faults need nodes or connections of our own.
         if !self.strategy.always_locks() || !(self.strategy.is_on_nodes() || fault == Fault::Pause) {
             return Err(ExperimentError::NoEffect { fault, strategy: self.strategy.name() });
@@ -193,7 +194,8 @@ impl Experiment {
 
     /// A builder for the service that keeps the lock.
     fn backend_builder(&self) -> Option<LockBuilder> {
-        let (builder, nodes) = (DistributedLock::builder().trust_settings(), self.nodes.clone());
+        let builder = DistributedLock::builder().trust_settings();
+        let nodes = self.nodes.clone();
         match self.strategy {
             Strategy::None | Strategy::Optimistic => None,
             Strategy::Classic => Some(builder.nodes(nodes).mode(Mode::Classic)),
@@ -308,7 +310,8 @@ impl Experiment {
         };
         let wall = stopwatch.elapsed();
         let final_value = counter.finish().await;
-        let (total, final_value) = (result?, final_value?);
+        let total = result?;
+        let final_value = final_value?;
         let injected = injector.map(|injector| injector.counts()).unwrap_or_default();
         Ok((total.report(self.expected(), final_value, wall, injected), total.acquire_micros))
     }

@@ -88,7 +88,8 @@ impl Injector {
         clock: Arc<dyn Clock>,
         targets: FaultTargets,
     ) -> Self {
-        let (mut holder_faults, mut scheduled) = (BTreeMap::new(), Vec::new());
+        let mut holder_faults = BTreeMap::new();
+        let mut scheduled = Vec::new();
         for (offset, &fault) in faults.iter().enumerate() {
             // The offset keeps two faults out of one critical section.
             let offset = offset as u64;

@@ -75,7 +75,8 @@ impl Connector for Links {
 async fn relay(worker: impl AsyncRead + AsyncWrite, node: TcpStream, mut mode: watch::Receiver<LinkMode>) {
     let (from_worker, to_worker) = tokio::io::split(worker);
     let (from_node, to_node) = node.into_split();
-    let (request_mode, reply_mode) = (mode.clone(), mode.clone());
+    let request_mode = mode.clone();
+    let reply_mode = mode.clone();
     tokio::select! {
         _ = forward(from_worker, to_node, request_mode) => {}
         _ = forward(from_node, to_worker, reply_mode) => {}

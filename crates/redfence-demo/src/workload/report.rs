@@ -103,7 +103,8 @@ impl Summary {
     pub(super) fn new(setting: Settings, runs: Vec<RunReport>, latencies: &Histogram<u64>) -> Self {
         let Settings { strategy, workers, ops, expected, faults } = setting;
         let mean = |of: fn(&RunReport) -> f64| runs.iter().map(of).sum::<f64>() / runs.len().max(1) as f64;
-        let (mean_final, mean_lost) = (mean(|run| run.final_value as f64), mean(|run| run.lost as f64));
+        let mean_final = mean(|run| run.final_value as f64);
+        let mean_lost = mean(|run| run.lost as f64);
         let deviation = |of: fn(&RunReport) -> f64| rounded(stddev(runs.iter().map(of)));
         let finals = || runs.iter().map(|run| run.final_value);
         let losses = || runs.iter().map(|run| run.lost);

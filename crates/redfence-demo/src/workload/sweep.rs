@@ -131,8 +131,8 @@ impl Sweep {
             counters.push(counters[0].another().await?);
         }
         let key_names: Arc<[String]> = counters.iter().map(|counter| counter.key().to_owned()).collect();
-        let (is_over, start) =
-            (Arc::new(AtomicBool::new(false)), Arc::new(Barrier::new(workers as usize + 1)));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let start = Arc::new(Barrier::new(workers as usize + 1));
         let mut rng = fastrand::Rng::with_seed(self.experiment.seed);
         let mut tasks = JoinSet::new();
         for _ in 0..workers {

@@ -161,7 +161,8 @@ impl HeldLocks {
                 contested = true;
             }
         }
-        let (agent, lock_name) = (caller.agent.clone(), lock_name.to_owned());
+        let agent = caller.agent.clone();
+        let lock_name = lock_name.to_owned();
         let request = Arc::new(AcquireCall { agent, lock_name, contested: contested.into() });
         self.pending.push(Arc::downgrade(&request));
         request

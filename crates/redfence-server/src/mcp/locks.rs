@@ -258,7 +258,8 @@ impl Session {
         let mut matching =
             held().filter(|&(name, _)| Some(name) > after.as_ref() && !file_locks.contains(name));
         let page = matching.by_ref().take(PAGE_SIZE).map(|(name, lock)| {
-            let (state, holder) = (lock.state.to_string(), self.service.leases.label(name, lock));
+            let state = lock.state.to_string();
+            let holder = self.service.leases.label(name, lock);
             with_holder(holder, json!({ "resource": name, "state": state }))
         });
         let page: Vec<_> = page.collect();

@@ -238,7 +238,8 @@ impl Session {
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
         };
-        let (lock, condition) = (update.lock_id.as_deref(), Condition::Version(update.expected_version));
+        let lock = update.lock_id.as_deref();
+        let condition = Condition::Version(update.expected_version);
         let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
         let failed = |error| write_failed(error, &idempotency_key);
         self.refuse_budget(&update.key).await?;

@@ -143,8 +143,8 @@ impl Session {
     }
 
     async fn list_tasks(&self, list: &List) -> Result<Value, Refusal> {
-        let (queue, after) =
-            (self.service.queue(&self.client, Right::Read, &list.queue)?, list.after.as_deref());
+        let queue = self.service.queue(&self.client, Right::Read, &list.queue)?;
+        let after = list.after.as_deref();
         let (mut tasks, mut next) = page_of_tasks(&queue, list.dead, after, PAGE_SIZE).await?;
         let listed = tasks.len();
         let mut is_truncated = fit_page(&mut tasks, "payload", list.max_bytes);

@@ -247,8 +247,8 @@ impl Session {
     /// The renewal continues if the store fails, or rejects a result.
     async fn end_claim(&self, done: &Done, ending: ClaimEnd<'_>) -> Result<(), Refusal> {
         let (name, claim) = done.claimed.named.claim(done.claimed.number)?;
-        let (queue, id) =
-            (self.queue_for_call(name, done.idempotency_key.as_deref())?, claim_id(name, &claim));
+        let queue = self.queue_for_call(name, done.idempotency_key.as_deref())?;
+        let id = claim_id(name, &claim);
         // Remove the claim from the session first. Its renewal may notice that this call has ended it, which
         // must not be reported as a loss.
         let renewed = self.claims().remove(&id);
@@ -290,7 +290,8 @@ impl Session {
 
     /// Returns false if this session was already renewing the claim.
     fn renew(&self, queue: &str, guard: ClaimGuard) -> bool {
-        let (id, agent) = (claim_id(queue, guard.claim()), self.caller.agent.clone());
+        let id = claim_id(queue, guard.claim());
+        let agent = self.caller.agent.clone();
         let renewed = RenewedClaim::new(guard, self.new_hold(), agent, self.service.stop.clone());
         self.claims().insert(id, renewed)
     }

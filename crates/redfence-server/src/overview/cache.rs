@@ -36,10 +36,13 @@ impl<T: Send + Sync + 'static> Cache<T> {
         &self,
         scan: impl Future<Output = Result<T, String>> + Send + 'static,
     ) -> ScanResult<T> {
-        let (clock, latest, started) = (Arc::clone(&self.clock), self.latest.clone(), self.clock.now());
+        let clock = Arc::clone(&self.clock);
+        let latest = self.latest.clone();
+        let started = self.clock.now();
         if let Some(mut due) = Arc::clone(&self.due).try_lock_owned().ok().filter(|due| **due <= started) {
             let scanning = tokio::spawn(async move {
-                let (result, now) = (scan.await.map(Arc::new), clock.now());
+                let result = scan.await.map(Arc::new);
+                let now = clock.now();
                 *due = now + now.since(started) * if result.is_ok() { REUSE_FACTOR } else { 1 };
                 latest.send_replace(Some(result));
             });

@@ -72,7 +72,8 @@ impl Collector {
 
     /// Reads the current state. An outage of the nodes or the store leaves the other's sections intact.
     pub async fn collect(&self, selection: &Selection) -> Overview {
-        let (mut all, mut stored) = (Overview::default(), Overview::default());
+        let mut all = Overview::default();
+        let mut stored = Overview::default();
         let results = tokio::join!(
             Box::pin(self.add_locks(selection, &mut all)),
             Box::pin(self.add_store(selection, &mut stored))
@@ -80,7 +81,8 @@ impl Collector {
         all.errors.extend(results.0.err().map(|error| format!("locks and leaders: {error}")));
         all.errors.extend(results.1.err().map(|error| format!("queues and budgets: {error}")));
         all.health.append(&mut stored.health);
-        (all.totals.queues, all.totals.budgets) = (stored.totals.queues, stored.totals.budgets);
+        all.totals.queues = stored.totals.queues;
+        all.totals.budgets = stored.totals.budgets;
         Overview {
             queues: stored.queues,
             budgets: stored.budgets,
@@ -100,7 +102,8 @@ impl Collector {
         };
         let (health, listing) = tokio::join!(self.lock_health(), self.listing.get(scan));
         overview.health = health;
-        let (listing, mut shown) = (listing?, Vec::new());
+        let listing = listing?;
+        let mut shown = Vec::new();
         overview.may_omit_classic_locks = listing.may_omit_classic;
         for (name, lock) in &listing.locks {
             let label = lock.label.as_ref().map_or("", |label| &label.text);
@@ -170,7 +173,8 @@ impl Collector {
         selection: &Selection,
         overview: &mut Overview,
     ) -> Result<(), String> {
-        let (for_queues, for_budgets) = (memory.clone(), memory.clone());
+        let for_queues = memory.clone();
+        let for_budgets = memory.clone();
         let queues =
             self.queues.get(async move { queue_names(&for_queues).await.map_err(|error| error.to_string()) });
         for name in queues.await?.iter().filter(|name| format!("{name}/").starts_with(prefix)) {

@@ -70,7 +70,8 @@ pub(super) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let (capacity, buffers) = (&server.capacity, &server.capacity.buffers);
+    let capacity = &server.capacity;
+    let buffers = &server.capacity.buffers;
     let connection = request.extensions_mut().remove::<Arc<Connection>>();
     let class = RequestClass::of(capacity, request.method(), route.as_str());
     if let RequestClass::AlwaysAdmitted = class {

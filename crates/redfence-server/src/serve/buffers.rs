@@ -107,8 +107,10 @@ impl BufferBudget {
         };
         let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         reserve(declared)?;
-        let (mut bytes, mut chunks) = (Vec::with_capacity(declared), body.into_data_stream());
-        let (mut tree, mut step_start) = (JsonTreeSize::default(), 0);
+        let mut bytes = Vec::with_capacity(declared);
+        let mut chunks = body.into_data_stream();
+        let mut tree = JsonTreeSize::default();
+        let mut step_start = 0;
         let mut step_timeout = pin!(tokio::time::sleep(UPLOAD_STEP_TIMEOUT));
         loop {
             let chunk = tokio::select! {
@@ -225,7 +227,8 @@ impl HttpBody for ChargedBody {
         }
         let piece = Bytes::copy_from_slice(&this.rest.split_to(this.rest.len().min(MAX_UNCOUNTED_BYTES)));
         if this.rest.is_empty() {
-            (this.rest, this.timeout) = (Bytes::new(), None);
+            this.rest = Bytes::new();
+            this.timeout = None;
             this.charge.set_unchecked(0);
         }
         Poll::Ready(Some(Ok(Frame::data(piece))))

@@ -142,7 +142,9 @@ impl Listener {
                 }
             };
             let is_stranger = restricts_users && !stream.is_of_own_user();
-            let (state, app, stop) = (connections.admit(is_stranger).await, app.clone(), stop.clone());
+            let state = connections.admit(is_stranger).await;
+            let app = app.clone();
+            let stop = stop.clone();
             let close = state.close.clone();
             let serving: Pin<Box<dyn Future<Output = ()> + Send>> = match (stream, tls.clone()) {
                 (Stream::Tcp(stream), None) => Box::pin(connection(stream, state, app, stop)),
@@ -225,7 +227,8 @@ async fn connection(
         tracing::debug!(%error, "a connection was aborted");
         return;
     }
-    let (mut stream, mut sink) = (connection.into_parts().io.into_inner(), tokio::io::sink());
+    let mut stream = connection.into_parts().io.into_inner();
+    let mut sink = tokio::io::sink();
     stop.run_until_cancelled(tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut sink))).await;
 }
 

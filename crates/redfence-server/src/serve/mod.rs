@@ -206,7 +206,8 @@ impl Server {
         options: BindOptions,
     ) -> Result<Self, StartError> {
         let reloader = Reloader::load(tokens, tls)?;
-        let (access, tls) = (reloader.access(), reloader.acceptor());
+        let access = reloader.access();
+        let tls = reloader.acceptor();
         let listener = Listener::open(address, options.socket_mode).await?;
         let is_protected = (tls.is_some() || options.behind_tls_proxy) && access.requires_tokens();
         if !is_protected && (options.behind_tls_proxy || !listener.is_local()) {

@@ -117,7 +117,9 @@ impl ParkedAcquisitions {
     }
 
     fn start(&self, key: &AcquisitionKey, target: &LockTarget<'_>) -> BoxFuture<'static, AcquireResult> {
-        let (leases, client, key) = (self.leases.clone(), target.client.clone(), key.clone());
+        let leases = self.leases.clone();
+        let client = target.client.clone();
+        let key = key.clone();
         Box::pin(async move {
             let target = LockTarget {
                 service: &leases.service,
@@ -132,7 +134,8 @@ impl ParkedAcquisitions {
     fn park(self: &Arc<Self>, key: AcquisitionKey, acquiring: BoxFuture<'static, AcquireResult>) {
         let mut state = self.state();
         state.last_serial += 1;
-        let (parked, serial) = (Arc::clone(self), state.last_serial);
+        let parked = Arc::clone(self);
+        let serial = state.last_serial;
         state.acquisitions.insert(key.clone(), (serial, acquiring));
         tokio::spawn(async move {
             let service = &parked.leases.service;

@@ -288,7 +288,8 @@ impl PortableHandle {
     /// Waits until the lease has more than `known` extensions, or has ended. An expiry is reported on time
     /// even if no node replies.
     pub(super) async fn changed(&self, known: u64) -> Result<(), LostReason> {
-        let (mut status, clock) = (self.status.subscribe(), &self.registry.service.clock);
+        let mut status = self.status.subscribe();
+        let clock = &self.registry.service.clock;
         loop {
             let (validity, LeaseStatus { extensions, end }) = (self.validity(), *status.borrow_and_update());
             match end {
@@ -314,8 +315,10 @@ impl PortableHandle {
 
     /// Removes the lease from the registry once it has ended, on whichever server.
     async fn monitor(self: Arc<Self>) {
-        let (service, ttl) = (&self.registry.service, self.id.payload.ttl);
-        let (mut status, mut pause) = (self.status.subscribe(), FIRST_CHECK_INTERVAL);
+        let service = &self.registry.service;
+        let ttl = self.id.payload.ttl;
+        let mut status = self.status.subscribe();
+        let mut pause = FIRST_CHECK_INTERVAL;
         while status.borrow_and_update().end.is_none() {
             // A check well before the deadline distinguishes a release elsewhere from an expiry.
             let validity = self.validity();

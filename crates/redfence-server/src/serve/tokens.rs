@@ -52,7 +52,8 @@ fn parse(text: &str) -> Result<Vec<ClientConfig>, String> {
     if entries.is_empty() {
         return Err("it names no client".to_owned());
     }
-    let (mut names, mut tokens) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut tokens = BTreeSet::new();
     for (entry, source) in entries.iter().zip(sources) {
         let own = entry.tokens();
         let problem = if own.is_empty() {

@@ -113,7 +113,9 @@ impl<'a> Reader<'a> {
         mut offset: usize,
         limit: usize,
     ) -> Result<(Vec<Entry>, bool), StoreError> {
-        let (mut hits, mut bytes, mut after) = (Vec::new(), 0, None::<String>);
+        let mut hits = Vec::new();
+        let mut bytes = 0;
+        let mut after = None::<String>;
         loop {
             let (page, next) = self.search(phrase, after.as_deref(), MAX_SCANNED_KEYS).await?;
             let skipped = offset.min(page.len());

@@ -76,7 +76,8 @@ impl Reservations {
         lost: impl Future<Output = ()> + Send + 'static,
     ) {
         let Some(read_version) = version_of(read) else { return };
-        let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let finished = CancellationToken::new();
         let clear = self.shutdown.child_token();
         let renewal =
             Renewal { _stop: stop.clone().drop_guard(), clear: clear.clone(), finished: finished.clone() };

@@ -179,15 +179,20 @@ impl Queue {
     /// Starts the first entry's new `update`, and returns what it inherits. The driver discards a value, and
     /// releases a lease, that is not inherited. `accepts_value` is false if the update must read for itself.
     pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
-        let (handover, locks) = (std::mem::take(&mut self.handover), update.step == Step::Acquire);
+        let handover = std::mem::take(&mut self.handover);
+        let locks = update.step == Step::Acquire;
         let lease = handover.lease && locks && self.can_pass_lease(now);
         let is_fresh = self.first().is_some_and(|ticket| ticket < self.first_late_ticket);
         let value = handover.value && accepts_value && is_fresh && lease == locks;
         if lease {
-            (update.step, update.held, update.inherited_lease) = (Step::Read, true, true);
+            update.step = Step::Read;
+            update.held = true;
+            update.inherited_lease = true;
         }
         if value {
-            (update.step, update.base_version, update.unreserved) = (Step::Compute, self.version, lease);
+            update.step = Step::Compute;
+            update.base_version = self.version;
+            update.unreserved = lease;
         }
         Handover { value, lease }
     }
@@ -199,7 +204,10 @@ impl Queue {
     pub fn advance(&mut self, update: &mut Update, usable: Handover, now: Timestamp) -> Option<Handover> {
         match self.step.replace((update.step, now)) {
             Some((Step::Acquire, _)) if update.held => {
-                (self.acquired, self.last_progress, self.suspended_until, self.updates) = (now, now, now, 0);
+                self.acquired = now;
+                self.last_progress = now;
+                self.suspended_until = now;
+                self.updates = 0;
             }
             Some((Step::Compute, begun)) if update.held && now.since(begun) > self.limits.quick => {
                 self.suspended_until = now + self.limits.suspension;

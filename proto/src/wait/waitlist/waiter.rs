@@ -241,7 +241,8 @@ impl<const MAX: usize> Waiter<MAX> {
 
     /// An attempt begins, with or without the turn.
     pub(crate) fn begin_attempt(&mut self) {
-        (self.phase, self.overtaken) = (Phase::Attempting, self.pending);
+        self.phase = Phase::Attempting;
+        self.overtaken = self.pending;
     }
 
     fn attempt(&mut self, out: &mut Vec<Output>) {
@@ -251,7 +252,9 @@ impl<const MAX: usize> Waiter<MAX> {
 
     fn poll(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         self.phase = Phase::Polling(now + config.node_timeout);
-        (self.replies, self.turn_nodes, self.next_poll) = ([None; MAX], NodeSet::EMPTY, None);
+        self.replies = [None; MAX];
+        self.turn_nodes = NodeSet::EMPTY;
+        self.next_poll = None;
         self.outdated = self.pending;
         self.enter(config.quorum.all().without(self.pending), out);
     }
@@ -315,7 +318,8 @@ impl<const MAX: usize> Waiter<MAX> {
                 && (denied == 0 || self.pending.is_empty())
             {
                 // Too many nodes have failed. Make an attempt, which finds the cause and reports it.
-                (self.phase, self.turn_nodes) = (Phase::Waiting, quorum.all());
+                self.phase = Phase::Waiting;
+                self.turn_nodes = quorum.all();
             }
             return;
         }

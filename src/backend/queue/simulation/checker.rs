@@ -139,7 +139,8 @@ impl Checker {
     /// Finds holders that were not notified of a loss at once, or were extended after their validity had
     /// ended.
     fn notification_violations(&self) -> Vec<String> {
-        let (mut holders, mut found) = (BTreeMap::<Owner, Holder>::new(), Vec::new());
+        let mut holders = BTreeMap::<Owner, Holder>::new();
+        let mut found = Vec::new();
         for (_, owner, recorded) in lock(&self.log).iter() {
             let holder = holders.entry(*owner).or_default();
             let is_loss = |output: &Output| matches!(output, Output::Event(Event::Lost(_)));

@@ -76,8 +76,10 @@ impl Scenario {
         let ttl = Duration::from_millis(rng.u64(1_000..=10_000));
         let latency = Duration::from_millis(rng.u64(1..=40));
         let mut rate = |max| if rng.bool() { rng.u32(0..=max) } else { 0 };
-        let (lost_requests, lost_replies, late_requests, missed_watches) =
-            (rate(60), rate(60), rate(60), rate(300));
+        let lost_requests = rate(60);
+        let lost_replies = rate(60);
+        let late_requests = rate(60);
+        let missed_watches = rate(300);
         let network = Network { latency, lost_requests, lost_replies, late_requests, missed_watches };
         // Within the bound of `Drift::default`.
         let drifts_ppm: Vec<i64> = (0..rng.usize(2..=4)).map(|_| rng.i64(-159_000..=159_000)).collect();
@@ -92,7 +94,8 @@ impl Scenario {
             (0..rng.usize(0..=12)).map(|_| (FAULT_PERIOD.mul_f64(rng.f64()), fault(&mut rng))).collect();
         faults.sort_by_key(|(at, _)| *at);
         let node_timeout = (latency * 3).max(ttl.mul_f64(rng.f64() / 3.0));
-        let (workers, updates) = (rng.usize(1..=3), rng.u64(3..=12));
+        let workers = rng.usize(1..=3);
+        let updates = rng.u64(3..=12);
         Self { seed, ttl, node_timeout, network, drifts_ppm, workers, updates, faults }
     }
 
@@ -223,7 +226,8 @@ async fn try_update<const SESSIONS: bool>(
 }
 
 async fn inject_faults(world: Arc<World>, processes: Vec<Process>) {
-    let (begun, mut recoveries) = (Instant::now(), JoinSet::new());
+    let begun = Instant::now();
+    let mut recoveries = JoinSet::new();
     for (at, fault) in &world.scenario.faults {
         tokio::time::sleep_until(begun + *at).await;
         match *fault {
@@ -265,7 +269,8 @@ async fn inject_faults(world: Arc<World>, processes: Vec<Process>) {
 }
 
 async fn run<const SESSIONS: bool>(scenario: Scenario, mutants: Mutants) -> Outcome {
-    let (begun, ttl) = (Instant::now(), scenario.ttl);
+    let begun = Instant::now();
+    let ttl = scenario.ttl;
     let cluster = Cluster::new(scenario.network, ttl, scenario.seed ^ 1);
     let checker = Arc::new(Checker::new(begun));
     let process = |(index, drift_ppm): (usize, &i64)| {
@@ -278,7 +283,8 @@ async fn run<const SESSIONS: bool>(scenario: Scenario, mutants: Mutants) -> Outc
         value: Mutex::default(),
         scenario,
     });
-    let (mut workers, mut queues) = (JoinSet::new(), Vec::new());
+    let mut workers = JoinSet::new();
+    let mut queues = Vec::new();
     for (index, process) in processes.iter().enumerate() {
         let settings = Settings {
             drift: Drift::default(),
@@ -393,7 +399,9 @@ fn sweep<const SESSIONS: bool>() {
         Some(seed) => seed..seed + 1,
         None => 0..full_count.unwrap_or(20),
     };
-    let (mut coverage_marks, mut failed, mut replayed) = (BTreeMap::<&str, u64>::new(), Vec::new(), 0);
+    let mut coverage_marks = BTreeMap::<&str, u64>::new();
+    let mut failed = Vec::new();
+    let mut replayed = 0;
     for seed in seeds.clone() {
         let outcome = run_seed::<SESSIONS>(seed, Mutants::NONE);
         outcome

@@ -41,7 +41,8 @@ struct Inner {
 
 impl Process {
     pub(super) fn new(index: usize, begun: Instant, drift_ppm: i64, seed: u64) -> Self {
-        let (run_state, rng) = (Watched::new(RunState::Running), Mutex::new(Rng::with_seed(seed)));
+        let run_state = Watched::new(RunState::Running);
+        let rng = Mutex::new(Rng::with_seed(seed));
         Self(Arc::new(Inner { index, begun, drift_ppm, run_state, rng, owners: AtomicU64::new(0) }))
     }
 

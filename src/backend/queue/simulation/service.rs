@@ -94,7 +94,8 @@ impl Cluster {
         let tokens = |queue: &ReferenceQueue<Owner>| -> Vec<u64> {
             queue.places().iter().map(|entry| entry.number).collect()
         };
-        let (now, before) = (Instant::now(), tokens(queue));
+        let now = Instant::now();
+        let before = tokens(queue);
         queue.pass(micros(now - *at));
         *at = now;
         let ended: Vec<Owner> =
@@ -161,7 +162,8 @@ impl Cluster {
         F: FnOnce(&mut ReferenceQueue<Owner>) -> T + Send + 'static,
     {
         let (done, answer) = oneshot::channel();
-        let (mut request_delay, reply_delay) = (self.network_delay(), self.network_delay());
+        let mut request_delay = self.network_delay();
+        let reply_delay = self.network_delay();
         let is_request_lost = self.fault_occurs(self.network.lost_requests, "request lost");
         let is_reply_lost = self.fault_occurs(self.network.lost_replies, "answer lost");
         if self.fault_occurs(self.network.late_requests, "request late") {
@@ -202,7 +204,8 @@ impl Cluster {
     pub(super) async fn keep_session_alive(self: Arc<Self>, process: Process) {
         loop {
             process.sleep(self.ttl / 7).await;
-            let (owner_of, ttl) = (process.clone(), micros(self.ttl));
+            let owner_of = process.clone();
+            let ttl = micros(self.ttl);
             // The reply is ignored.
             drop(self.transmit(move |queue| {
                 let entries = queue.places().to_vec();
@@ -292,7 +295,8 @@ impl<const SESSIONS: bool> Contender for SimulatedContender<SESSIONS> {
     const LIVENESS: Liveness = if SESSIONS { Liveness::Session } else { Liveness::Lease };
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
-        let (owner, cluster) = (self.owner, Arc::clone(&self.service.cluster));
+        let owner = self.owner;
+        let cluster = Arc::clone(&self.service.cluster);
         let remaining_ttl = cluster.remaining_ttl(Self::LIVENESS);
         let entered = self.send(limit, move |queue| {
             let Place { number, .. } = queue.enter(owner, mode == WaitMode::OnlyIfFree, remaining_ttl)?;
@@ -322,7 +326,8 @@ impl<const SESSIONS: bool> Contender for SimulatedContender<SESSIONS> {
     async fn write_label(&self, _: &Label) {}
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        let (owner, remaining_ttl) = (self.owner, self.service.cluster.remaining_ttl(Self::LIVENESS));
+        let owner = self.owner;
+        let remaining_ttl = self.service.cluster.remaining_ttl(Self::LIVENESS);
         let renewed = self.send(limit, move |queue| queue.renew(owner, remaining_ttl)).await?;
         if renewed { Ok(()) } else { Err(QueueError::Gone) }
     }

@@ -34,10 +34,11 @@ impl Redlock {
                 () = until(&*self.cluster.clock, options.deadline) => return Err(self.error(options, self.given_up())),
             }
         }
-        let (mut first, mut retries) =
-            (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&options.lock_name)));
+        let mut first = self.cluster.clock.now();
+        let mut retries = Retries::new(self.releases.is_pending(&options.lock_name));
         loop {
-            let (began, owner) = (self.cluster.clock.now(), options.owner(&*self.cluster.entropy));
+            let began = self.cluster.clock.now();
+            let owner = options.owner(&*self.cluster.entropy);
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
             on_owner(owner);
             let failed = match self.run_session(options, precedence, owner).await? {
@@ -124,10 +125,11 @@ impl Redlock {
 
     fn error(&self, options: &AcquireOptions, failed: AttemptFailure) -> AcquireError {
         let AttemptFailure { reason, elapsed, report, .. } = failed;
-        let (lock_name, report) =
-            (options.lock_name.clone(), self.cluster.explain(self.joins.explain(report)));
+        let lock_name = options.lock_name.clone();
+        let report = self.cluster.explain(self.joins.explain(report));
         let quorum = self.cluster.quorum;
-        let (needed, nodes) = (quorum.needed(), quorum.nodes());
+        let needed = quorum.needed();
+        let nodes = quorum.nodes();
         let count = |test: fn(&NodeError) -> bool| {
             report.count(|answer| matches!(answer, NodeAnswer::Failed(error) if test(error)))
         };
@@ -135,7 +137,8 @@ impl Redlock {
             not_a_lock: count(|error| matches!(error, NodeError::NotALock(_))),
             permanent: count(NodeError::is_permanent),
         };
-        let (waited, attempts) = (elapsed, 1);
+        let waited = elapsed;
+        let attempts = 1;
         match reason.diagnose(quorum, refusals) {
             Diagnosis::NotALock => AcquireError::NotALock { resource: lock_name, report },
             Diagnosis::Contended => AcquireError::Contended { resource: lock_name, waited, attempts, report },

@@ -46,7 +46,8 @@ impl Redlock {
     ) -> (LeaseStatus, Report) {
         let (status, report) = self.round(Session::renew, lock_name, owner, ttl, wait_for).await;
         if let LeaseStatus::Held(_) = status {
-            let (cluster, owner) = (Arc::clone(&self.cluster), stored_owner(&self.cluster, owner));
+            let cluster = Arc::clone(&self.cluster);
+            let owner = stored_owner(&self.cluster, owner);
             self.cluster
                 .tasks
                 .spawn(async move { cluster.write_label(owner, label.as_ref(), ttl.as_duration()).await });
@@ -105,7 +106,8 @@ impl Redlock {
         mut recognize: impl FnMut(Owner) -> Option<Owner>,
         ttl: Option<Ttl>,
     ) -> Result<Owner, Report> {
-        let (keys, mut report) = (Arc::new(self.cluster.keys(lock_name)), self.cluster.silent_report());
+        let keys = Arc::new(self.cluster.keys(lock_name));
+        let mut report = self.cluster.silent_report();
         let timeout =
             ttl.map_or(self.cluster.settings.node_timeout, |ttl| self.config(ttl, 0).extension_timeout(ttl));
         let read = |node| read_holder(node, Arc::clone(&keys), ttl.map(reply_limit));
@@ -179,7 +181,8 @@ impl Redlock {
         remaining: Duration,
         reason: &Label,
     ) -> Result<(), Report> {
-        let (keys, nodes) = (self.cluster.keys(lock_name), &self.cluster.nodes);
+        let keys = self.cluster.keys(lock_name);
+        let nodes = &self.cluster.nodes;
         let ending = (Ending::Broken, u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis));
         let mut result = Ok(());
         for value in values {

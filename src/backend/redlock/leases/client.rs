@@ -31,7 +31,8 @@ pub(crate) struct Redlock {
 
 impl Redlock {
     pub(crate) fn new(cluster: Cluster, drivers: Arc<Drivers>) -> Self {
-        let (cluster, stop) = (Arc::new(cluster), CancellationToken::new());
+        let cluster = Arc::new(cluster);
+        let stop = CancellationToken::new();
         let joins = Joins::new(Arc::clone(&cluster), stop.clone());
         let restart_monitor = RestartMonitor::new(Arc::clone(&joins), Arc::clone(&drivers));
         let (contention, releases) = Default::default();

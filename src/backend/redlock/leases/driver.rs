@@ -161,7 +161,8 @@ impl Driver {
     }
 
     fn flush(&mut self) {
-        let (requests, now) = (&mut self.table.outbox.requests, self.clock.now());
+        let requests = &mut self.table.outbox.requests;
+        let now = self.clock.now();
         let Some(cluster) = self.cluster.upgrade() else { return requests.clear() };
         for (pipeline, to) in Pipeline::pack(requests) {
             for node in to.iter() {

@@ -30,7 +30,8 @@ impl Drivers {
     }
 
     pub(super) fn start(&self, entry: Box<dyn SessionHandler>, cluster: &Arc<Cluster>) -> SessionHandle {
-        let (session, inbox) = (self.sessions.fetch_add(1, Ordering::Relaxed), self.inbox());
+        let session = self.sessions.fetch_add(1, Ordering::Relaxed);
+        let inbox = self.inbox();
         let _ = inbox.send(DriverMessage::Session(session, entry, Arc::clone(cluster)));
         SessionHandle { inbox, session, is_closed: AtomicBool::new(false) }
     }
@@ -42,7 +43,8 @@ impl Drivers {
 
     /// Returns the inbox of the current runtime's driver, and starts that driver if necessary.
     fn inbox(&self) -> UnboundedSender<DriverMessage> {
-        let (runtime, mut inboxes) = (Handle::current(), self.inboxes.lock());
+        let runtime = Handle::current();
+        let mut inboxes = self.inboxes.lock();
         inboxes.retain(|(_, inbox)| !inbox.is_closed());
         if let Some((_, inbox)) = inboxes.iter().find(|(id, _)| *id == runtime.id()) {
             return inbox.clone();

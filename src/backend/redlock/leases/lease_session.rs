@@ -153,7 +153,8 @@ impl LeaseSession {
         owner: Owner,
         result_sender: oneshot::Sender<AttemptResult>,
     ) -> Box<Self> {
-        let (keys, start) = (cluster.keys(lock_name), cluster.clock.now());
+        let keys = cluster.keys(lock_name);
+        let start = cluster.clock.now();
         let hint = cluster.counters.hint(keys.slot);
         let exchange =
             Exchange::new(cluster, keys, config, |config, out| Session::new(config, owner, hint, start, out));
@@ -196,8 +197,9 @@ impl LeaseSession {
 
     fn input(&mut self, input: Input) {
         let Exchange { cluster, config, session, outputs, .. } = &mut self.exchange;
-        let (now, before, recorder) =
-            (cluster.clock.now(), outputs.len(), cluster.settings.recorder.as_ref());
+        let now = cluster.clock.now();
+        let before = outputs.len();
+        let recorder = cluster.settings.recorder.as_ref();
         recorder
             .inspect(|recorder| recorder.record_session(session.owner(), SessionStep::Input { now, input }));
         session.handle(config, now, input, outputs);
@@ -211,7 +213,8 @@ impl LeaseSession {
         if self.exchange.outputs.is_empty() {
             return self.current_span.close_if_ended();
         }
-        let (mut outputs, kept) = (std::mem::take(&mut self.exchange.outputs), self.kept);
+        let mut outputs = std::mem::take(&mut self.exchange.outputs);
+        let kept = self.kept;
         for output in outputs.drain(..).filter(|_| !kept) {
             match output {
                 Output::Send { to, round, operation } => {
@@ -239,7 +242,8 @@ impl LeaseSession {
             self.lease.iter().for_each(|lease| lease.tried_to_extend());
             self.extending = Some(Extending { round, ttl, first: began, began, is_joining: false });
         }
-        let (lock_name, owner) = (&self.lock_name, self.exchange.session.owner());
+        let lock_name = &self.lock_name;
+        let owner = self.exchange.session.owner();
         match round {
             _ if round == self.round || self.lease.is_none() => return,
             Round::Extend(_) => {
@@ -365,7 +369,8 @@ impl LeaseSession {
 
     /// Reports an event to the caller and to the log.
     fn handle_event(&mut self, event: Event, outbox: &mut Outbox) {
-        let (lock_name, clock) = (self.lock_name.as_str(), &self.exchange.cluster.clock);
+        let lock_name = self.lock_name.as_str();
+        let clock = &self.exchange.cluster.clock;
         // Closures, so that these are computed only if the event is logged.
         let owner = || self.exchange.session.owner().short();
         let elapsed = || clock.now().since(self.start);
@@ -380,7 +385,8 @@ impl LeaseSession {
                     nodes = %self.report(),
                     "acquired"
                 );
-                let (owner, clock) = (self.exchange.session.owner(), Arc::clone(clock));
+                let owner = self.exchange.session.owner();
+                let clock = Arc::clone(clock);
                 let cap = self.exchange.config.extend.map(|auto| self.start + auto.max_hold);
                 let lease = Lease::new(lock_name.to_owned(), owner, token, valid_until, cap, clock);
                 self.lease = Some(DriverLease::new(lease.clone()));
@@ -396,7 +402,8 @@ impl LeaseSession {
             Event::Failed(reason) => {
                 // The cleanup can outlast the wait. The entry's wait ends only once nothing refers to it.
                 self.exchange.precedence = Precedence::Unordered;
-                let (report, elapsed) = (self.report(), elapsed());
+                let report = self.report();
+                let elapsed = elapsed();
                 tracing::info!(resource = lock_name, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");
                 self.current_span.end(match reason {
                     AcquireFailure::Contended => "contended",
@@ -463,7 +470,9 @@ impl LeaseSession {
             Some(Cause::Removed) => None,
             cause => cause,
         };
-        let (lock_name, owner, cause) = (self.lock_name.as_str(), session.owner(), cause.map(Cause::as_str));
+        let lock_name = self.lock_name.as_str();
+        let owner = session.owner();
+        let cause = cause.map(Cause::as_str);
         tracing::warn!(resource = lock_name, owner = owner.short(), %reason, cause, nodes = %report, "lost");
         if let (LostReason::QuorumGone, Some(lease)) = (reason, &self.lease) {
             cluster.explain_loss(lock_name, owner, lease.age().min(self.ttl.as_duration()));
@@ -477,8 +486,10 @@ impl LeaseSession {
             self.extending.as_mut().filter(|latest| latest.round == round && self.rejoin_signs.need_a_join());
         let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
         *is_joining = true;
-        let (joins, id, first, began) =
-            (Arc::clone(&self.restart_monitor.joins), self.exchange.latest_id.session, *first, *began);
+        let joins = Arc::clone(&self.restart_monitor.joins);
+        let id = self.exchange.latest_id.session;
+        let first = *first;
+        let began = *began;
         outbox.futures.push(Box::pin(async move {
             vec![(
                 id,
@@ -510,7 +521,8 @@ impl LeaseSession {
     }
 
     fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
-        let (lock_name, owner) = (self.lock_name.as_str(), || self.exchange.session.owner().short());
+        let lock_name = self.lock_name.as_str();
+        let owner = || self.exchange.session.owner().short();
         let report = self.report();
         let cause = (reason == ExtendFailure::NoQuorum).then(|| Cause::of_no_quorum(&report).as_str());
         if reason != ExtendFailure::Released {
@@ -571,8 +583,9 @@ impl LeaseSession {
     }
 
     fn finish_attempt(&mut self, result: AttemptResult, outbox: &mut Outbox) {
-        let (context, slot, max_counter) =
-            (&self.exchange.cluster.context, self.exchange.keys.slot, self.exchange.session.max_counter());
+        let context = &self.exchange.cluster.context;
+        let slot = self.exchange.keys.slot;
+        let max_counter = self.exchange.session.max_counter();
         if result.is_ok() {
             context.counters.learn(slot, max_counter);
             context.counter_bound.fetch_max(max_counter, Ordering::Relaxed);

@@ -94,8 +94,10 @@ impl Redlock {
             rejoin_signs: Signs::default(),
             is_final: false,
         };
-        let (keys, joins, result, span) =
-            (cluster.keys(lock_name), Arc::clone(&self.joins), undecided.clone(), Span::current());
+        let keys = cluster.keys(lock_name);
+        let joins = Arc::clone(&self.joins);
+        let result = undecided.clone();
+        let span = Span::current();
         let open_releases = Arc::clone(&self.open_releases);
         let call = move |cluster: &Arc<Cluster>| OwnerSession {
             // Do not pipeline a release, since it might then be resent under the same serial number. A late
@@ -128,7 +130,8 @@ impl Redlock {
         let _handle = match cluster.needs_connections() {
             false => Some(self.drivers.start(Box::new(call(cluster)), cluster)),
             true => {
-                let (drivers, own) = (Arc::clone(&self.drivers), Arc::clone(cluster));
+                let drivers = Arc::clone(&self.drivers);
+                let own = Arc::clone(cluster);
                 let starting = cluster.tasks.spawn(async move {
                     own.connect().await;
                     drivers.start(Box::new(call(&own)), &own)
@@ -315,7 +318,8 @@ pub(super) async fn read_holder(
     keys: Arc<Keys>,
     patience: Option<Duration>,
 ) -> Result<Option<(Owner, u64)>, NodeError> {
-    let (node, keys) = (&node, &keys);
+    let node = &node;
+    let keys = &keys;
     // Read the value before and after `PTTL`, to be sure that the TTL belongs to this owner.
     let reading = |connection: Connection, _| async move {
         let value = || connection.query::<Option<Vec<u8>>>(("GET", &keys.lock));

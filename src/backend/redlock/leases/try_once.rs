@@ -18,9 +18,12 @@ use crate::proto::{NodeSet, Owner};
 
 impl Redlock {
     pub(crate) async fn try_once(&self, options: &AcquireOptions) -> Result<LeaseHandle, AcquireError> {
-        let (clock, quorum) = (&*self.cluster.clock, self.cluster.quorum);
-        let (started, mut machine, mut owners, mut attempts) =
-            (clock.now(), TryOnce::default(), Vec::new(), 0);
+        let clock = &*self.cluster.clock;
+        let quorum = self.cluster.quorum;
+        let started = clock.now();
+        let mut machine = TryOnce::default();
+        let mut owners = Vec::new();
+        let mut attempts = 0;
         let connections = Connections {
             are_open: !self.cluster.needs_connections(),
             has_idle: self.cluster.nodes.iter().any(|node| node.link.is_idle()),
@@ -67,8 +70,10 @@ impl Redlock {
             };
             loop {
                 let (seen, round_trip) = self.read_keys(&options.lock_name, &owners, skipped).await;
-                let (lock_name, waited) = (options.lock_name.clone(), clock.now().since(started));
-                let (needed, nodes) = (quorum.needed(), quorum.nodes());
+                let lock_name = options.lock_name.clone();
+                let waited = clock.now().since(started);
+                let needed = quorum.needed();
+                let nodes = quorum.nodes();
                 match machine.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
                     Next::Held => {
                         return Err(AcquireError::Contended {
@@ -105,12 +110,14 @@ impl Redlock {
     ) -> BoxFuture<'a, (Vec<Sighting>, Duration)> {
         Box::pin(async move {
             let cluster = &self.cluster;
-            let (quorum, started) = (cluster.quorum, cluster.clock.now());
+            let quorum = cluster.quorum;
+            let started = cluster.clock.now();
             let key = cluster.keys(lock_name).lock;
             let mut pending =
                 cluster.request_each(quorum.all().without(skipped), |node| read_key(node, key.clone()));
-            let (mut seen, mut answers, mut round_trip) =
-                (vec![Sighting::Unknown; quorum.nodes()], 0, Duration::ZERO);
+            let mut seen = vec![Sighting::Unknown; quorum.nodes()];
+            let mut answers = 0;
+            let mut round_trip = Duration::ZERO;
             while !TryOnce::is_held(quorum, &seen)
                 && let Some((id, answer)) = pending.next().await
             {

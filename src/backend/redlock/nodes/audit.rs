@@ -19,14 +19,16 @@ impl Node {
         connection: &Connection,
         handshake: Option<&HandshakeReply>,
     ) {
-        let (now, mut health) = (self.context.clock.now(), self.health.lock());
+        let now = self.context.clock.now();
+        let mut health = self.health.lock();
         if let Some(handshake) = handshake {
             health.note_handshake(handshake, now);
         }
         let is_due = health.begin_check(now);
         drop(health);
         if is_due && Risk::is_logged() {
-            let (node, connection) = (Arc::clone(self), connection.clone());
+            let node = Arc::clone(self);
+            let connection = connection.clone();
             self.context.tasks.spawn(async move {
                 if node.audit(&connection).await.is_err() {
                     node.health.lock().checked = None;

@@ -243,7 +243,8 @@ impl Cluster {
         }
         let mut open: FuturesUnordered<_> =
             self.nodes.iter().map(|node| node.link.connect().boxed()).collect();
-        let (mut connected, started) = (0, self.clock.now());
+        let mut connected = 0;
+        let started = self.clock.now();
         while !self.quorum.is_reached_by(connected) && self.quorum.is_reached_by(connected + open.len()) {
             connected += usize::from(open.next().await == Some(true));
         }

@@ -72,7 +72,8 @@ impl Health {
         (sent, answered): (Timestamp, Timestamp),
         drift: Drift,
     ) -> Option<Risk> {
-        let (evicted, time) = (settings.number("evicted_keys"), settings.number("server_time_usec"));
+        let evicted = settings.number("evicted_keys");
+        let time = settings.number("server_time_usec");
         let run_id = settings.field("run_id").map(str::to_owned);
         let old = self.sample.replace(Sample { run_id, evicted, time, sent, answered })?;
         if old.run_id.as_deref() != settings.field("run_id") {
@@ -83,13 +84,15 @@ impl Health {
             self.events.insert(Cause::Evicted, answered);
         }
         // The server read its clock at some moment of each round trip.
-        let (min_elapsed, max_elapsed) =
-            (sent.since(old.answered).as_secs_f64(), answered.since(old.sent).as_secs_f64());
+        let min_elapsed = sent.since(old.answered).as_secs_f64();
+        let max_elapsed = answered.since(old.sent).as_secs_f64();
         if min_elapsed == 0.0 {
             return None;
         }
-        let (ours, theirs) = (min_elapsed.midpoint(max_elapsed), (time? as f64 - old.time? as f64) / 1e6);
-        let (faster, error) = (theirs / ours - 1.0, (max_elapsed - ours + CACHED_TIME) / ours);
+        let ours = min_elapsed.midpoint(max_elapsed);
+        let theirs = (time? as f64 - old.time? as f64) / 1e6;
+        let faster = theirs / ours - 1.0;
+        let error = (max_elapsed - ours + CACHED_TIME) / ours;
         if faster.abs() - error < f64::from(drift.rate_ppm) / 1e6 {
             return None;
         }

@@ -40,7 +40,8 @@ impl Cluster {
         lock_name: &str,
         check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
-        let (keys, writable) = (Arc::new(self.keys(lock_name)), check != WriteCheck::None);
+        let keys = Arc::new(self.keys(lock_name));
+        let writable = check != WriteCheck::None;
         let request = |node: Arc<Node>| {
             let keys = Arc::clone(&keys);
             async move {
@@ -89,8 +90,9 @@ impl Node {
         keys: &Arc<Keys>,
     ) -> Result<(HandshakeReply, Result<Inspection, NodeError>), NodeError> {
         let handshake = self.peek().await?;
-        let (record, restarts_seen, older_format) =
-            (handshake.probe.record, handshake.incarnation.is_some(), handshake.had_older_record());
+        let record = handshake.probe.record;
+        let restarts_seen = handshake.incarnation.is_some();
+        let older_format = handshake.had_older_record();
         self.link.advance();
         let inspecting = |connection: Connection, _| async move {
             self.check_server(&connection).await?;

@@ -55,7 +55,9 @@ impl Cluster {
         }
         let nodes =
             |set: NodeSet| set.iter().map(|id| Arc::clone(&self.nodes[id.index()])).collect::<Vec<_>>();
-        let (key, sources, targets) = (self.layout.label(owner), nodes(sources), nodes(targets));
+        let key = self.layout.label(owner);
+        let sources = nodes(sources);
+        let targets = nodes(targets);
         let ttl_ms = label_ttl_ms(owner, ttl_ms);
         let copying = async move {
             let mut reads: FuturesUnordered<_> =
@@ -79,7 +81,8 @@ impl Cluster {
 
     /// Sends a command to all nodes, and returns the replies that arrive in time.
     async fn broadcast(&self, arguments: impl ToRedisArgs) -> Vec<(NodeId, Value)> {
-        let (arguments, limit) = (&arguments.to_redis_args(), self.limits.connect.max(MINORITY_TIMEOUT));
+        let arguments = &arguments.to_redis_args();
+        let limit = self.limits.connect.max(MINORITY_TIMEOUT);
         let mut answers = FuturesUnordered::new();
         for node in &self.nodes {
             answers.push(async move {
@@ -99,8 +102,8 @@ impl Cluster {
 pub(crate) async fn read(node: &Node, keys: &Keys, inspection: &mut Inspection) {
     let holder = keys.layout.label(inspection.holder.as_deref().unwrap_or_default());
     if let Ok([label, broken]) = node.get(&[holder, break_key(keys)]).await.as_deref() {
-        (inspection.label, inspection.broken) =
-            (text(label).and_then(Label::read), text(broken).and_then(Label::read));
+        inspection.label = text(label).and_then(Label::read);
+        inspection.broken = text(broken).and_then(Label::read);
     }
 }
 

@@ -19,7 +19,9 @@ impl Cluster {
         if !tracing::event_enabled!(tracing::Level::WARN) || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        let (cluster, lock_name, lost) = (Arc::clone(self), lock_name.to_owned(), self.clock.now());
+        let cluster = Arc::clone(self);
+        let lock_name = lock_name.to_owned();
+        let lost = self.clock.now();
         self.tasks.spawn(async move {
             let request = |node: Arc<Node>| async move {
                 let (is_broken, ()) = join(node.has_broken(owner), node.refresh_health(lost)).await;

@@ -44,7 +44,8 @@ impl MovePolicy for Policy {
     fn follows(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(node) = self.node.upgrade() else { return true };
-            let (destination, layout) = (node.destination().await, &node.context.layout);
+            let destination = node.destination().await;
+            let layout = &node.context.layout;
             let peek = |connection, _| async move { handshake::peek(&connection, layout).await };
             let is_own = node.link.current().is_some() && !node.context.identities.is_disputed(node.id);
             let present = match OptionFuture::from(is_own.then(|| node.link.with_connection(peek))).await {

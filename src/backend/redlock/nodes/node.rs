@@ -60,7 +60,8 @@ impl Node {
         observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
         let (handshake_state, converting, traffic, health, refreshed) = Default::default();
-        let (address, context) = (dialer.target.address(), Arc::clone(context));
+        let address = dialer.target.address();
+        let context = Arc::clone(context);
         let trusts_settings = dialer.target.trusts_settings || context.settings.trusts_settings;
         let link = Link::new(id, dialer, context.limits, Arc::clone(&context.clock), observer);
         Arc::new(Self {
@@ -149,7 +150,8 @@ impl Node {
                 self.link.advance();
             }
             Due::InPassing => {
-                let (node, connection) = (Arc::clone(self), connection.clone());
+                let node = Arc::clone(self);
+                let connection = connection.clone();
                 tokio::spawn(async move {
                     if node.handshake_of_mode(&connection).await.is_err() {
                         node.handshake_state().handshakes.invalidate();
@@ -195,7 +197,8 @@ impl Node {
             handshake::perform(connection, &context.layout, context.upgrade_nodes, &self.address).await?;
         self.observe(connection, &handshake)?;
         self.audit_if_due(connection, Some(&handshake));
-        let (now, info_denied) = (self.context.clock.now(), connection.info_access().is_denied_to_scripts());
+        let now = self.context.clock.now();
+        let info_denied = connection.info_access().is_denied_to_scripts();
         let mut known = self.handshake_state();
         known.handshakes.complete(now, info_denied);
         known.epoch.note(handshake.probe.record.epoch, now);
@@ -218,7 +221,8 @@ impl Node {
         }
         let identity =
             self.context.identities.identify((self.id, &self.link), connection, incarnation.clone())?;
-        let (record, ours) = (probe.record, self.context.quorum.nodes());
+        let record = probe.record;
+        let ours = self.context.quorum.nodes();
         let theirs = record.terms.map_or(ours, |terms| usize::from(terms.nodes));
         if incarnation.is_none()
             && !std::mem::replace(&mut self.handshake_state().has_warned_of_hidden_info, true)

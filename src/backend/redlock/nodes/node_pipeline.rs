@@ -138,7 +138,8 @@ impl NodePipeline {
     }
 
     async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
-        let (node, first) = (&self.node, self.pipeline.first());
+        let node = &self.node;
+        let first = self.pipeline.first();
         let send = |connection: Connection, generation| async move {
             node.handshake_if_due(&connection, generation, self.began, first.is_acquisition()).await?;
             self.refusal().map_or(Ok(()), Err)?;
@@ -184,7 +185,8 @@ impl NodePipeline {
         connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
-        let (node, known) = (&self.node, self.node.epoch().get().unwrap_or(0));
+        let node = &self.node;
+        let known = self.node.epoch().get().unwrap_or(0);
         // Check the server again: the request may have been sent before the handshake's result was known.
         if answers.iter().any(Answer::is_counted)
             && let Err(error) = node.check_server(connection).await.map_err(NodeError::from)
@@ -247,7 +249,10 @@ impl NodePipeline {
 
     /// Notes what the answers say about the node.
     fn record_answers(&self, requests: &[Arc<SessionRequest>], answers: Vec<Answer>) -> Vec<Answer> {
-        let (node, now, mut answered, mut granted) = (&self.node, self.node.context.clock.now(), false, 0);
+        let node = &self.node;
+        let now = self.node.context.clock.now();
+        let mut answered = false;
+        let mut granted = 0;
         for (request, Answer { reply, answer, .. }) in requests.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
             // A panic of the user's recorder must not end the driver.

@@ -125,7 +125,8 @@ impl Notifications {
         else {
             return;
         };
-        let (channel, message) = (String::from_utf8_lossy(channel), String::from_utf8_lossy(message));
+        let channel = String::from_utf8_lossy(channel);
+        let message = String::from_utf8_lossy(message);
         let state = self.state.lock();
         let deliver = |serial: u64, input, detail: &str| {
             let Some((slot, inputs)) = state.waiters.get(&serial) else { return };

@@ -13,7 +13,8 @@ impl Node {
         if !metrics::measures_skew() || self.handshake_state().hides_time {
             return;
         }
-        let (node, connection) = (Arc::clone(self), connection.clone());
+        let node = Arc::clone(self);
+        let connection = connection.clone();
         tokio::spawn(async move {
             let before = node.context.clock.unix_micros();
             match connection.query::<(u64, u64)>("TIME").await {

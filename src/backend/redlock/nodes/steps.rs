@@ -152,7 +152,8 @@ impl Node {
         round: Departures,
         is_usable: impl FnOnce(Identity) -> bool,
     ) -> Result<(), NodeError> {
-        let (identities, identity) = (&self.context.identities, connection.identity());
+        let identities = &self.context.identities;
+        let identity = connection.identity();
         if self.context.layout.is_fenced && !is_usable(identity) {
             return Err(identities.error(identity));
         }

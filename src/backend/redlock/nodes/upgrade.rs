@@ -92,7 +92,8 @@ impl Node {
     ) -> Result<Option<u64>, RedisError> {
         let layout = &self.context.layout;
         let slot = |name: &String| Slot::of(layout.namespace.lock_name(name).unwrap_or(name)).to_string();
-        let (script, slots) = (&*layout.get(Script::Convert).text, Vec::from_iter(names.iter().map(slot)));
+        let script = &*layout.get(Script::Convert).text;
+        let slots = Vec::from_iter(names.iter().map(slot));
         connection.query(("EVAL", script, names.len() + 1, &layout.record, names, cursors, slots)).await
     }
 }

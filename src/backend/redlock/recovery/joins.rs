@@ -84,7 +84,8 @@ impl Joins {
         began: Timestamp,
         deadline: Option<Timestamp>,
     ) -> bool {
-        let (clock, node_timeout) = (&*self.cluster.clock, self.cluster.settings.node_timeout);
+        let clock = &*self.cluster.clock;
+        let node_timeout = self.cluster.settings.node_timeout;
         if goal == Goal::Extend && !self.may_run() {
             // Another client may have changed the epoch during the round, so repeat it once.
             return first == began;
@@ -141,12 +142,14 @@ impl Joins {
         let known = self.state.lock().schedule.stragglers(began);
         let (outcome, RejoinRuns { refused, stragglers, .. }) =
             RejoinRuns::all(&self.cluster, self.cluster.join_options(), known, |_| {}, on_seen).await;
-        let (mut state, now) = (self.state.lock(), self.cluster.clock.now());
+        let mut state = self.state.lock();
+        let now = self.cluster.clock.now();
         let replaced: Vec<_> = refused.iter().filter(|(_, error)| **error == NodeError::Replaced).collect();
         for (node, error) in replaced.iter().filter(|(node, _)| !state.refused.contains_key(node)) {
             tracing::error!(node = %self.cluster.nodes[node.index()].address, %error, "this node cannot be used");
         }
-        let (excluded, chance) = ((stragglers, !replaced.is_empty()), || self.cluster.entropy.chance());
+        let excluded = (stragglers, !replaced.is_empty());
+        let chance = || self.cluster.entropy.chance();
         let is_new = state.schedule.conclude(outcome, excluded, began, now, chance);
         state.refused = refused;
         log_outcome(outcome, is_new, &self.cluster);

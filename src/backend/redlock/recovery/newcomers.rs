@@ -19,7 +19,8 @@ struct SeatHistory {
 
 impl Newcomers {
     pub(super) fn note(&mut self, node: NodeId, Probe { record, seating, .. }: &Probe) {
-        let (history, seat) = (self.0.entry(node).or_default(), seating.as_ref().map(|seating| seating.seat));
+        let history = self.0.entry(node).or_default();
+        let seat = seating.as_ref().map(|seating| seating.seat);
         match record.epoch {
             Some(_) => history.seat = seat,
             // A node of an interrupted bootstrap has a counter, so it is no newcomer.

@@ -133,7 +133,8 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     }
 
     async fn run(&mut self) -> JoinOutcome {
-        let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.join_options));
+        let clock = &*self.cluster.clock;
+        let mut settings = self.cluster.rejoin(self.join_options);
         self.series.begin(&mut settings);
         settings.stragglers = self.stragglers;
         let round = self.cluster.identities.departures();
@@ -220,7 +221,8 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
         for (id, command) in commands {
             let stand_in = self.stand_ins.get_mut(&id);
             let response = stand_in.map(|node| node.execute(&command, usize::MAX, cluster.settings.mutants));
-            let (lineage, reconnects) = (rejoin.lineage(), rejoin.reconnects());
+            let lineage = rejoin.lineage();
+            let reconnects = rejoin.reconnects();
             open.push(async move {
                 match response {
                     Some(response) => (id, Ok((response, None))),

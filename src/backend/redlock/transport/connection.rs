@@ -241,7 +241,8 @@ impl Connection {
 
     /// Where failovers are expected, returns a transient error in place of one that would end the retries.
     pub(super) fn note_failover(&self, error: &ServerError) -> Option<Value> {
-        let (code, details) = (error.code(), error.details().unwrap_or_default());
+        let code = error.code();
+        let details = error.details().unwrap_or_default();
         // Before Redis 7, an error within a script has the code ERR and quotes its cause.
         let demoted = code == "READONLY" || details.contains("-READONLY");
         self.0.superseded.fetch_or(demoted, Ordering::Relaxed);

@@ -35,7 +35,8 @@ impl Dialer {
     ) -> Result<(Box<dyn ByteStream>, Peer, Duration), NodeError> {
         let stream = match &self.connector {
             Some(connector) => {
-                let (connector, address) = (Arc::clone(connector), server.to_string());
+                let connector = Arc::clone(connector);
+                let address = server.to_string();
                 let stream =
                     self.access.network.executor.isolate(async move { connector.connect(&address).await });
                 stream.await.map(|stream| (stream, Peer::default()))

@@ -40,8 +40,10 @@ impl Link {
         observer: Arc<dyn Observer>,
     ) -> Self {
         let discovery = dialer.group.as_ref().map_or(Duration::ZERO, |_| dialer.access.discovery_timeout);
-        let (connect_timeout, has_slow_steps) = (limits.connect + discovery, dialer.has_slow_steps());
-        let (address, network) = (dialer.target.address(), Arc::clone(&dialer.access.network));
+        let connect_timeout = limits.connect + discovery;
+        let has_slow_steps = dialer.has_slow_steps();
+        let address = dialer.target.address();
+        let network = Arc::clone(&dialer.access.network);
         let opener = Opener { id, address, dialer, limits, clock, observer, advanced: 0.into() };
         Self { slot: Slot::new(opener, network, connect_timeout), connect_timeout, has_slow_steps }
     }

@@ -95,7 +95,9 @@ impl Dial for Opener {
             let server = self.dialer.locate().await?;
             discovering();
             let (stream, peer, round_trip) = self.dialer.dial(&server.address).await?;
-            let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
+            let id = self.id;
+            let observer = Arc::clone(&self.observer);
+            let clock = Arc::clone(&self.clock);
             let on_push = move |push: PushInfo| match push.kind {
                 PushKind::Disconnection => observer.closed(id),
                 _ => observer.pushed(id, &push),

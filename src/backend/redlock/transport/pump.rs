@@ -132,7 +132,8 @@ impl Pump {
         self.give_up([], reason.clone());
         let waiting = std::mem::take(&mut self.connection.queue().waiting);
         self.give_up(waiting.into_iter().filter_map(|waiting| waiting.recipient), reason);
-        (self.is_over, self.deadline) = (true, None);
+        self.is_over = true;
+        self.deadline = None;
     }
 
     fn give_up(&mut self, requests: impl IntoIterator<Item = Recipient>, reason: RedisError) {

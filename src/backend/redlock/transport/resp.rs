@@ -22,7 +22,8 @@ pub(super) fn parse(input: &mut &[u8]) -> Result<Value, Unparsed> {
 
 fn value(input: &mut &[u8], depth: u8) -> Result<Value, Unparsed> {
     let invalid = || Unparsed::Invalid((ErrorKind::Parse, "the reply is not RESP3").into());
-    let (start, kind) = (*input, *input.first().ok_or(Unparsed::Incomplete)?);
+    let start = *input;
+    let kind = *input.first().ok_or(Unparsed::Incomplete)?;
     let depth = depth.checked_sub(1).filter(|_| b":$*>~%|=!+-_,#(".contains(&kind)).ok_or_else(invalid)?;
     let end = start.windows(2).position(|pair| pair == b"\r\n").ok_or(Unparsed::Incomplete)?;
     *input = &start[end + 2..];

@@ -219,7 +219,8 @@ impl WaitListClient {
             inputs: input_sender,
         });
         let (lanes, requests): (Vec<_>, Vec<_>) = cluster.nodes.iter().map(|_| unbounded_channel()).unzip();
-        let (serving, nodes) = (Arc::clone(&sender), cluster.nodes.clone());
+        let serving = Arc::clone(&sender);
+        let nodes = cluster.nodes.clone();
         tokio::spawn(async move {
             join_all(nodes.iter().zip(requests).map(|(node, lane)| serving.serve(node, lane))).await;
         });

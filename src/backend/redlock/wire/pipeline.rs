@@ -79,7 +79,8 @@ impl Pipeline {
         let info_denied =
             connection.info_access().is_denied_to_scripts() && self.first().keys.layout.is_bounded_by_clock();
         let encoding = self.encodings[usize::from(info_denied)].get_or_init(|| {
-            let (mut encoding, mut from) = (Encoding::default(), 0);
+            let mut encoding = Encoding::default();
+            let mut from = 0;
             let together = |one: &Arc<SessionRequest>, other: &Arc<SessionRequest>| {
                 !info_denied && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
             };

@@ -142,12 +142,14 @@ impl SessionRequest {
     /// `info_denied`: scripts cannot see the server's incarnation. `with_text`: the node lacks the script.
     pub(super) fn command(&self, info_denied: bool, with_text: bool) -> Cmd {
         let Keys { lock, slot, channel, layout, .. } = &*self.keys;
-        let (owner, slot, entry) =
-            (DisplayArg(self.operation.owner()), DisplayArg(slot), self.precedence.argument());
-        let (script, notice) =
-            (|script| layout.get(script).name(with_text), (channel, DisplayArg(self.notice)));
+        let owner = DisplayArg(self.operation.owner());
+        let slot = DisplayArg(slot);
+        let entry = self.precedence.argument();
+        let script = |script| layout.get(script).name(with_text);
+        let notice = (channel, DisplayArg(self.notice));
         // The keys of a script, and its first argument.
-        let (plain, fenced) = ((1, lock, &owner), (2, lock, &layout.record, &owner));
+        let plain = (1, lock, &owner);
+        let fenced = (2, lock, &layout.record, &owner);
         let mut cmd = Cmd::with_capacity(16, 320);
         match self.operation {
             Operation::Acquire { ttl, hint, .. } => cmd.arg((

@@ -154,7 +154,8 @@ impl Store for InProcessStore {
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
         keys.iter().try_for_each(|key| checked_key(key).map(drop))?;
-        let (mut state, now) = (self.state(), now());
+        let mut state = self.state();
+        let now = now();
         for key in keys {
             let metadata = state.metadata(key)?;
             if let Some(ttl) = metadata.ttl.filter(|_| !metadata.is_expired(now))
@@ -426,7 +427,8 @@ impl Tables for InProcessTables {
     }
 
     fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, StoreError> {
-        let (cutoff, mut dropped) = (tables::history_cutoff(now), 0);
+        let cutoff = tables::history_cutoff(now);
+        let mut dropped = 0;
         while dropped < limit
             && self
                 .history_expiry
@@ -449,9 +451,12 @@ impl Tables for InProcessTables {
 }
 
 fn cosine(a: &[f32], b: &[f32]) -> f64 {
-    let (mut ab, mut aa, mut bb) = (0.0, 0.0, 0.0);
+    let mut ab = 0.0;
+    let mut aa = 0.0;
+    let mut bb = 0.0;
     for (a, b) in a.iter().zip(b) {
-        let (a, b) = (f64::from(*a), f64::from(*b));
+        let a = f64::from(*a);
+        let b = f64::from(*b);
         ab += a * b;
         aa += a * a;
         bb += b * b;

@@ -41,7 +41,9 @@ pub(super) async fn search(
             format!("{} {}", sql.conditions(query.matcher()?), sql.ranked_source(transport, query));
         let statement = statement(&mut sql, schema, index, query, near, &conditions, [candidates, rows]);
         let found = transport.query(&statement, &sql.params()).await?;
-        let (mut pager, mut keys, mut omitted) = (Pager::new(query), BTreeSet::new(), false);
+        let mut pager = Pager::new(query);
+        let mut keys = BTreeSet::new();
+        let mut omitted = false;
         for row in &found {
             let key: &str = get(row, "key").ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             if !keys.insert(key) || keys.len() <= query.offset {
@@ -97,10 +99,8 @@ fn statement(
         // setting ends with the transaction.
         target = format!("(SELECT {target} FROM set_config('hnsw.ef_search', '{candidates}', true))");
     }
-    let (column, index_predicate) = (
-        hnsw::index_expression(schema, "embedding", index.dimension),
-        hnsw::index_predicate(schema, index.dimension),
-    );
+    let column = hnsw::index_expression(schema, "embedding", index.dimension);
+    let index_predicate = hnsw::index_predicate(schema, index.dimension);
     let byte_budget = sql_count(query.max_bytes);
     let embeddings = if query.embeddings { "redfence_embeddings(key)" } else { "NULL::real[]" };
     let floats = if query.embeddings { "+ 4 * floats" } else { "" };

@@ -125,7 +125,8 @@ pub(super) async fn commit(transport: &Transport, batch: &ValidatedCommit) -> Re
 }
 
 fn outcome(row: &Row, batch: &ValidatedCommit) -> Option<Result<Committed, StoreError>> {
-    let (detail, payload) = (get::<&str>(row, "said"), get::<Vec<u8>>(row, "payload"));
+    let detail = get::<&str>(row, "said");
+    let payload = get::<Vec<u8>>(row, "payload");
     let index = get::<i32>(row, "step").and_then(|put| usize::try_from(put - 1).ok());
     Some(match get::<&str>(row, "answer")? {
         tag @ ("ok" | "replayed") => Ok(Committed::Applied {

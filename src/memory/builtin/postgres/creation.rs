@@ -10,10 +10,8 @@ use crate::memory::{StoreError, StoreOptions};
 /// Creates the tables and functions in a transaction that is rolled back.
 pub(in crate::memory) async fn check(url: &str, options: &StoreOptions) -> Result<(), StoreError> {
     let transport = Transport::new(url, options)?;
-    let (session, trial) = (
-        transport.dedicated_session().await?,
-        format!("{}; {}; {}; ROLLBACK", transport.begin(), drop_leftovers(), MIGRATIONS.join(";")),
-    );
+    let session = transport.dedicated_session().await?;
+    let trial = format!("{}; {}; {}; ROLLBACK", transport.begin(), drop_leftovers(), MIGRATIONS.join(";"));
     let limit = options.timeout.unwrap_or(std::time::Duration::from_secs(10));
     match tokio::time::timeout(limit, session.client.batch_execute(&trial)).await {
         Ok(result) => result.map_err(|error| convert_error(transport.store(), SideEffect::None, error)),

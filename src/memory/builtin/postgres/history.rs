@@ -28,7 +28,8 @@ pub(super) async fn enable(transport: &Transport) -> Result<(), StoreError> {
 /// Drops all expired operations, and returns their number.
 pub(super) async fn purge(transport: &Transport) -> Result<u64, StoreError> {
     enable(transport).await?;
-    let (statement, mut total) = ("SELECT redfence_purge_history($2) AS purged FROM redfence_begin($1)", 0);
+    let statement = "SELECT redfence_purge_history($2) AS purged FROM redfence_begin($1)";
+    let mut total = 0;
     loop {
         let params: Params<'_> = &[(&transport.lock_timeout_ms, Type::TEXT), (&CHUNK_SIZE, Type::INT8)];
         let rows = transport.run(SideEffect::Change, &[], Duration::ZERO, statement, params).await?;

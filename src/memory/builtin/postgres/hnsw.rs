@@ -156,7 +156,8 @@ pub(super) async fn set(
     }
     let drop_statement = |name: &str| format!("DROP INDEX CONCURRENTLY IF EXISTS {store_schema}.{name}");
     // The index that remains, and the statement that builds it unless it exists.
-    let (mut kept, mut creation) = (None, None);
+    let mut kept = None;
+    let mut creation = None;
     if let Some(VectorIndex { m, ef_construction }) = settings {
         if !(2..=100).contains(&m) || !(2 * m..=1000).contains(&ef_construction) {
             return Err(invalid(

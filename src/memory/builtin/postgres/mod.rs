@@ -239,7 +239,8 @@ impl PostgresStore {
         let statement = "SELECT NOT current_setting('fsync')::bool AS unsynced,
             EXISTS (SELECT FROM pg_stat_replication) AND (current_setting('synchronous_standby_names') = ''
               OR current_setting('synchronous_commit') = 'local') AS asynchronous";
-        let (row, mut findings) = (self.row(SideEffect::None, &[], statement, &[]).await?, Vec::new());
+        let row = self.row(SideEffect::None, &[], statement, &[]).await?;
+        let mut findings = Vec::new();
         if get(&row, "unsynced") == Some(true) {
             findings.push(Finding::warning(
                 "store-fsync",
@@ -372,7 +373,8 @@ impl Store for PostgresStore {
 
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         const CHUNK_SIZE: usize = 500;
-        let (statement, mut total) = ("SELECT redfence_purge($2) AS purged FROM redfence_begin($1)", 0);
+        let statement = "SELECT redfence_purge($2) AS purged FROM redfence_begin($1)";
+        let mut total = 0;
         loop {
             let chunk_limit = sql_count(CHUNK_SIZE.min(limit - total));
             let params: Params<'_> =

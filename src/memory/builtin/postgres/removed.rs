@@ -29,8 +29,8 @@ const RECORD_REMOVED_KEYS: &str = "WITH marker AS (
 
 /// Returns the number of keys. Writes nothing if they are recorded already.
 pub(super) async fn record(transport: &Transport) -> Result<u64, StoreError> {
-    let (marker, operation_id) =
-        (transport.key_encoding.encode(&upgrade_marker()), BEFORE_UPGRADE.0.to_be_bytes().to_vec());
+    let marker = transport.key_encoding.encode(&upgrade_marker());
+    let operation_id = BEFORE_UPGRADE.0.to_be_bytes().to_vec();
     let params: Params<'_> = &[
         (&marker, Type::TEXT),
         (&operation_id, Type::BYTEA),

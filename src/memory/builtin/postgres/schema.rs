@@ -31,7 +31,8 @@ const STORE_SCHEMAS: &str =
 
 /// Creates or migrates the schema. Writes nothing if it is up to date.
 pub(super) async fn prepare(transport: &Transport, options: &StoreOptions) -> Result<(), StoreError> {
-    let (store, schemas) = (transport.store(), transport.query(STORE_SCHEMAS, &[]).await?);
+    let store = transport.store();
+    let schemas = transport.query(STORE_SCHEMAS, &[]).await?;
     let found = match schemas.first() {
         None => {
             require_schema(transport).await?;
@@ -179,9 +180,12 @@ async fn fill_search_columns(client: &Client) -> Result<(), Error> {
         FROM unnest($1, $2, $3) u (id, document, words) WHERE v.id = u.id";
     let mut after = 0_i64;
     loop {
-        let (mut ids, mut documents, mut texts) = (Vec::<i64>::new(), Vec::new(), Vec::new());
+        let mut ids = Vec::<i64>::new();
+        let mut documents = Vec::new();
+        let mut texts = Vec::new();
         for row in client.query_typed(page, &[(&after, Type::INT8)]).await? {
-            let (key, value) = (row.try_get(1)?, row.try_get(2)?);
+            let key = row.try_get(1)?;
+            let value = row.try_get(2)?;
             ids.push(row.try_get(0)?);
             documents.push(document(key, value));
             texts.push(words(key, value));

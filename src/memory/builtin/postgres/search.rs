@@ -28,7 +28,8 @@ pub(super) async fn search(
     let mut sql = SearchStatement::for_query(transport, query);
     let conditions = sql.conditions(query.matcher()?);
     let columns = format!("{COLUMNS}, {} AS source", sources::column(transport));
-    let (limit, offset) = (sql_count(query.limit) + 1, sql_count(query.offset));
+    let limit = sql_count(query.limit) + 1;
+    let offset = sql_count(query.offset);
     let (order, hits) = if query.near.is_some() {
         let schema = pgvector_schema.as_ref().map_err(|why| unsupported(transport.store(), why))?;
         let ranked = sql.ranked(transport, schema, query, &conditions, offset + limit);
@@ -59,7 +60,8 @@ pub(super) async fn search(
         (order, hits)
     };
     // Rows beyond the page's limits come without their content.
-    let (byte_budget, embeddings) = (sql_count(query.max_bytes), query.embeddings);
+    let byte_budget = sql_count(query.max_bytes);
+    let embeddings = query.embeddings;
     let statement = format!(
         "SELECT key, version, created, updated, expires, ttl, 1 - distance AS score,
            CASE WHEN fits THEN value END AS value, CASE WHEN {embeddings} THEN source END AS source,
@@ -225,8 +227,8 @@ impl SearchStatement {
             Predicate::OneOf { values, negated } => {
                 let values: Vec<_> =
                     values.into_iter().map(|value| escaped_json(value).to_string()).collect();
-                let (operator, values) =
-                    (if negated { "<> ALL" } else { "= ANY" }, self.bind(values, Type::TEXT_ARRAY));
+                let operator = if negated { "<> ALL" } else { "= ANY" };
+                let values = self.bind(values, Type::TEXT_ARRAY);
                 format!("coalesce({field}, 'null') {operator} ((SELECT {values}::jsonb[])::jsonb[])")
             }
             Predicate::Compare { bound, ordering, inclusive } => {

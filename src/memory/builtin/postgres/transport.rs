@@ -101,7 +101,8 @@ impl Transport {
         let (session, _permits) = self.checkout(keys).await?;
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
-        let (connector, limit) = (self.pool.manager(), self.timeout.saturating_add(extra_timeout));
+        let connector = self.pool.manager();
+        let limit = self.timeout.saturating_add(extra_timeout);
         let executing = self.execute(session, effect, statement, params);
         let reply = tokio::select! {
             biased;
@@ -235,12 +236,14 @@ impl Transport {
     /// Gets a connection from the pool. One attempt at a time continues in the background after its caller
     /// has timed out, so that a slow login still adds a connection to the pool.
     async fn connection(&self) -> Result<Object<Connector>, ConnectError> {
-        let (pool, idle_check_timeout) = (self.pool.clone(), Some(reconnect_after(self.timeout)));
+        let pool = self.pool.clone();
+        let idle_check_timeout = Some(reconnect_after(self.timeout));
         let Ok(permit) = Arc::clone(&self.background_connect).try_acquire_owned() else {
             return postgres::checkout(&pool, idle_check_timeout).await;
         };
         run_to_completion(async move {
-            let (_permit, setup) = (permit, &pool.manager().network.setup);
+            let _permit = permit;
+            let setup = &pool.manager().network.setup;
             let timed_out = |_| {
                 ConnectError::transient(
                     pool.manager().explain(format!("no connection within {:?}", setup.limit)),

@@ -38,7 +38,8 @@ static OPEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scrip
 static MAINTAIN: LazyLock<Script> = LazyLock::new(|| with_history(include_str!("scripts/maintain.lua")));
 pub(super) static FETCH: LazyLock<Script> = LazyLock::new(|| {
     // Lua creates its functions on every call, so a read without a fence skips those that write.
-    let (fence, fetch) = (include_str!("scripts/fence.lua"), include_str!("scripts/fetch.lua"));
+    let fence = include_str!("scripts/fence.lua");
+    let fetch = include_str!("scripts/fetch.lua");
     script(&format!("if ARGV[7] then\n{WRITE}{fence}end\n{fetch}"))
 });
 pub(super) static COMMIT: LazyLock<Script> =
@@ -110,14 +111,16 @@ impl Layout {
                 });
             }
         }
-        let (store_id, write_counter) =
-            (reply.text().unwrap_or_default(), AtomicU64::new(reply.number().unwrap_or(0)));
+        let store_id = reply.text().unwrap_or_default();
+        let write_counter = AtomicU64::new(reply.number().unwrap_or(0));
         transport
             .confirm_replication(&session, SideEffect::None, (!store_id.is_empty()).then_some(&keys[0]))
             .await?;
         let layout =
             Self { transport, keys, value_prefix, store_id, write_counter, has_logged_loss: false.into() };
-        let (store, indexing, unrecorded) = (layout.transport.store(), reply.text(), reply.text().is_some());
+        let store = layout.transport.store();
+        let indexing = reply.text();
+        let unrecorded = reply.text().is_some();
         let upgrading = indexing.as_deref() == Some("upgrade");
         if indexing.is_some() {
             options.check_migration_allowed(store, 1)?;
@@ -150,8 +153,12 @@ impl Layout {
     /// Records the keys that were removed before the upgrade, and returns their number; see [`upgrade`].
     /// Idempotent, like [`rebuild_index`](Self::rebuild_index).
     async fn record_removed(&self) -> Result<u64, StoreError> {
-        let (marker, field, version) = (upgrade_marker(), removed_field(), COMPLETED_VERSION.to_string());
-        let (session, mut cursor, mut total) = (self.transport.session().await?, Some(0), 0);
+        let marker = upgrade_marker();
+        let field = removed_field();
+        let version = COMPLETED_VERSION.to_string();
+        let session = self.transport.session().await?;
+        let mut cursor = Some(0);
+        let mut total = 0;
         while let Some(keys) = self.scan("", &mut cursor).await? {
             let keys: Vec<_> = keys.iter().map(String::as_str).filter(|key| key.contains('/')).collect();
             for keys in keys.chunks(CHUNK_SIZE) {

@@ -126,7 +126,8 @@ impl RedisStore {
     }
 
     async fn check_size(&self, batch: &ValidatedCommit) -> Result<(), StoreError> {
-        let (keys, bytes) = (batch.puts.len(), batch.bytes());
+        let keys = batch.puts.len();
+        let bytes = batch.bytes();
         // Redis drops a client whose request exceeds 1 GiB. The embedded node aborts large scripts.
         if bytes > 900 << 20 {
             return Err(invalid("a commit or import to Redis can have at most 900 MiB; split it"));
@@ -180,7 +181,8 @@ impl Store for RedisStore {
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
         let batch = ValidatedCommit::new(puts, operation_id)?;
         self.check_size(&batch).await?;
-        let (mut call, extra_timeout) = (self.layout.call(&COMMIT), batch.extra_time());
+        let mut call = self.layout.call(&COMMIT);
+        let extra_timeout = batch.extra_time();
         call.arg(format!("{:032x}", operation_id.0)).arg(batch.backend.is_some());
         call.arg(optional_arg(batch.backend.as_ref()))
             .arg(batch.purge_limit())
@@ -214,7 +216,9 @@ impl Store for RedisStore {
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        let (mut range, mut keys, mut page_size) = (KeyRange::new(prefix, after, None), Vec::new(), limit);
+        let mut range = KeyRange::new(prefix, after, None);
+        let mut keys = Vec::new();
+        let mut page_size = limit;
         while range.from < range.to && keys.len() < limit {
             let mut reply = self.list(&mut range, page_size, None).await?;
             keys.extend(std::iter::from_fn(|| reply.text()));
@@ -229,8 +233,9 @@ impl Store for RedisStore {
         if !query.is_listing() {
             return search_by_scan(self, query).await;
         }
-        let (mut range, mut pager, mut page_size) =
-            (query.range(), Pager::new(query), query.limit.saturating_add(1));
+        let mut range = query.range();
+        let mut pager = Pager::new(query);
+        let mut page_size = query.limit.saturating_add(1);
         while range.from < range.to && !pager.page.more {
             let mut reply = self.list(&mut range, page_size, Some(query)).await?;
             while let Some(key) = reply.text() {

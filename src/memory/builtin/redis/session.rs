@@ -48,8 +48,8 @@ pub(super) struct Session {
 
 impl Dialer {
     pub(super) fn new(target: Target, prefix: &str, access: Access) -> Self {
-        let (store, group) =
-            (format!("redis at {}", target.address()), Group::new(&target, prefix, access.clone()));
+        let store = format!("redis at {}", target.address());
+        let group = Group::new(&target, prefix, access.clone());
         Self { target, access, group, store, primary: Primary::default(), logged_findings: Mutex::default() }
     }
 
@@ -63,7 +63,8 @@ impl Dialer {
     }
 
     fn warn(&self, settings: &ServerSettings) {
-        let (findings, mut logged_findings) = (self.warnings(settings), self.logged_findings.lock());
+        let findings = self.warnings(settings);
+        let mut logged_findings = self.logged_findings.lock();
         if *logged_findings != findings {
             log_warnings(&self.store, &findings);
             *logged_findings = findings;

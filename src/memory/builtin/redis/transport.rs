@@ -117,7 +117,8 @@ impl Transport {
         extra_timeout: Duration,
         call: &ScriptInvocation<'_>,
     ) -> Result<(ScriptReply, Arc<Session>), StoreError> {
-        let (script, mut is_loaded) = (&redis::Cmd::invoke_script(call), false);
+        let script = &redis::Cmd::invoke_script(call);
+        let mut is_loaded = false;
         loop {
             let session = self.session().await?;
             if effect == SideEffect::Change {
@@ -182,7 +183,8 @@ impl Transport {
         if session.replicas.is_none() {
             return Ok(());
         }
-        let (checked, unconfirmed) = (Arc::clone(session), unconfirmed.map(str::to_owned));
+        let checked = Arc::clone(session);
+        let unconfirmed = unconfirmed.map(str::to_owned);
         let check = move |mut connection: MultiplexedConnection| async move {
             let Some(replicas) = &checked.replicas else { return Ok(Ok(())) };
             if !replicas.waits() || (effect == SideEffect::None && unconfirmed.is_none()) {
@@ -255,7 +257,8 @@ impl Transport {
     }
 
     fn handle_error(&self, session: &Session, effect: SideEffect, error: RedisError) -> StoreError {
-        let (code, text) = (error.code(), error.to_string());
+        let code = error.code();
+        let text = error.to_string();
         if matches!(code, None | Some("NOAUTH" | "WRONGPASS" | "MASTERDOWN" | "MOVED"))
             || text.contains("read only")
         {

@@ -84,7 +84,9 @@ impl SqliteStore {
     ) -> Result<Self, StoreError> {
         let name = Arc::<str>::from(format!("sqlite:{}", path.display()));
         let start = || {
-            let (path, store, options) = (path.clone(), Arc::clone(&name), options.clone());
+            let path = path.clone();
+            let store = Arc::clone(&name);
+            let options = options.clone();
             ConnectionThread::start(Arc::clone(&name), options.timeout, move || {
                 schema::open(&path, &store, &options)
             })
@@ -276,7 +278,8 @@ impl Store for SqliteStore {
     }
 
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        let (from, to) = (from.clone(), to.clone());
+        let from = from.clone();
+        let to = to.clone();
         let changed = self.writer.transaction(move |transaction| {
             if tables::change_backend(&mut SqliteTables(transaction), &from, &to)? {
                 transaction.execute("DELETE FROM lock_mark", [])?;

@@ -17,7 +17,8 @@ const RECORD_KEYS: &str = "INSERT OR IGNORE INTO applied (entry, version, operat
 
 /// Returns the number of keys. Writes nothing if they are recorded already.
 pub(super) fn record(connection: &mut Connection) -> Result<u64, JobError> {
-    let (marker, operation_id) = (upgrade_marker(), BEFORE_UPGRADE.0.to_be_bytes());
+    let marker = upgrade_marker();
+    let operation_id = BEFORE_UPGRADE.0.to_be_bytes();
     let pending: bool =
         connection.query_row(NEEDS_RECORDING, params![marker, operation_id], |row| row.get(0))?;
     if !pending {

@@ -270,7 +270,8 @@ impl Tables for SqliteTables<'_> {
         receipt: Vec<u8>,
         now: i64,
     ) -> Result<(), JobError> {
-        let (id, version) = (self.find_or_create(key)?, version.cast_signed());
+        let id = self.find_or_create(key)?;
+        let version = version.cast_signed();
         self.execute(
             "INSERT INTO applied (entry, version, operation, receipt, recorded) VALUES (?1, ?2, ?3, ?4, ?5)",
             params![id, version, operation_id.0.to_be_bytes(), receipt, now],

@@ -73,7 +73,8 @@ fn prepare(mut connection: Connection, store: &str, options: &StoreOptions) -> R
     connection.pragma_update(None, "fullfsync", true)?;
     // When two connections create the file at once, SQLite avoids a deadlock by failing one as busy without
     // waiting. So retry here.
-    let (tries, pause) = (200, TIMEOUT / 200);
+    let tries = 200;
+    let pause = TIMEOUT / 200;
     for _ in 1..tries {
         match create_or_migrate(&mut connection, store, options) {
             Err(JobError::BeforeCommit(error) | JobError::Commit(error)) if is_busy(&error) => {
@@ -127,7 +128,8 @@ fn migrate(transaction: &Transaction<'_>, found: i64) -> Result<(), JobError> {
 /// keeps the reads consistent while another connection creates the schema.
 fn version(transaction: &Transaction<'_>, store: &str) -> Result<i64, JobError> {
     let number = |name| transaction.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
-    let (application, found) = (number("application_id")?, number("user_version")?);
+    let application = number("application_id")?;
+    let found = number("user_version")?;
     if application == APPLICATION_ID {
         let newer = StoreError::Schema { store: store.to_owned(), found, known: SCHEMA_VERSION };
         return if found > SCHEMA_VERSION { Err(newer.into()) } else { Ok(found) };

@@ -71,7 +71,8 @@ pub(super) fn count_unranked(rows: &SqliteTables<'_>, query: &Query) -> Result<u
 }
 
 pub(super) fn search(rows: &SqliteTables<'_>, query: &Query) -> Result<Page, JobError> {
-    let (matcher, now) = (query.matcher()?, now());
+    let matcher = query.matcher()?;
+    let now = now();
     let needed = query.offset.saturating_add(query.limit).saturating_add(1);
     let mut hits =
         candidates(rows, query, &matcher, now, if query.near.is_some() { usize::MAX } else { needed })?;
@@ -112,7 +113,8 @@ fn candidates(
     needed: usize,
 ) -> Result<Vec<Candidate>, JobError> {
     let order = if query.newest_first && query.near.is_none() { "updated DESC, key" } else { "key" };
-    let (range, limit) = (query.range(), if matcher.is_empty() { sql_count(needed) } else { -1 });
+    let range = query.range();
+    let limit = if matcher.is_empty() { sql_count(needed) } else { -1 };
     let condition = match query.outdated_for.is_some() && Vectors(rows.0).has_sources()? {
         true => OUTDATED,
         false => "?5 IS NULL",
@@ -122,7 +124,8 @@ fn candidates(
         .prepare_cached(&format!("SELECT id FROM {LIVE_ROWS} AND {condition} ORDER BY {order} LIMIT ?4"))?;
     let parameters = params![range.from, range.to, now, limit, query.outdated_for];
     let mut ids = index.query_map(parameters, |row| row.get(0))?.enumerate();
-    let (mut hits, mut size) = (Vec::new(), needed);
+    let mut hits = Vec::new();
+    let mut size = needed;
     loop {
         let mut batch = Vec::new();
         for (rank, id) in ids.by_ref().take(size) {

@@ -78,9 +78,12 @@ impl<R: BufRead + Seek + Send> Import<R> {
     /// [`DumpError::Io`].
     pub fn check(mut input: R, mut progress: impl FnMut(u64)) -> Result<Self, DumpError> {
         let start = input.stream_position()?;
-        let (mut summary, mut hashes, mut dimension) = (DumpSummary::default(), Vec::new(), None);
-        let (mut reader, mut previous, tasks) =
-            (Reader::new(&mut input)?, String::new(), format!("{RESERVED}tasks/"));
+        let mut summary = DumpSummary::default();
+        let mut hashes = Vec::new();
+        let mut dimension = None;
+        let mut reader = Reader::new(&mut input)?;
+        let mut previous = String::new();
+        let tasks = format!("{RESERVED}tasks/");
         while let Some(item) = reader.next()? {
             ValidatedPut::new(&item.put(), &mut dimension)
                 .map_err(|error| DumpError::Record { line: item.line, problem: error.to_string() })?;
@@ -157,14 +160,17 @@ impl<R: BufRead + Seek + Send> Import<R> {
         store: &dyn Store,
         written: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), DumpError> {
-        let (atomic, records) = (self.atomic, self.summary.size.records);
+        let atomic = self.atomic;
+        let records = self.summary.size.records;
         let marker = UnfinishedImport::new(records, self.summary.digest);
         let mut is_marked = unfinished_imports(store).await?.contains(&marker);
         // A record with embeddings goes into the first batch, so that a dimension mismatch with the store is
         // detected before anything is written.
         let mut batch = Vec::from_iter(self.summary.first_embedded.take());
         let hoisted_key = batch.first().map(|item| item.key.clone());
-        let (mut reader, mut size, mut read) = (self.reread()?, Size::default(), 0);
+        let mut reader = self.reread()?;
+        let mut size = Size::default();
+        let mut read = 0;
         while let Some(item) = reader.next()? {
             read += 1;
             if hoisted_key.as_ref() == Some(&item.key) {
@@ -174,7 +180,8 @@ impl<R: BufRead + Seek + Send> Import<R> {
             batch.push(item);
             if !atomic && (size.records >= BATCH_SIZE.records || size.bytes >= BATCH_SIZE.bytes) {
                 written(commit(store, std::mem::take(&mut batch), Some(Put::set(&marker.key, b"{}"))).await?);
-                (size, is_marked) = (Size::default(), true);
+                size = Size::default();
+                is_marked = true;
             }
         }
         if read != records {
@@ -216,7 +223,8 @@ impl<R: BufRead + Seek + Send> Import<R> {
     fn check_hashes(&mut self, hashes: &mut [u64]) -> Result<(), DumpError> {
         hashes.sort_unstable();
         for pair in hashes.windows(2).filter(|pair| pair[0] == pair[1]) {
-            let (mut reader, mut seen) = (self.reread()?, Vec::new());
+            let mut reader = self.reread()?;
+            let mut seen = Vec::new();
             while let Some(DecodedRecord { key, line, .. }) = reader.next()? {
                 if let Some((_, first)) = seen.iter().find(|(earlier, _)| *earlier == key) {
                     let problem = format!("key {key:?} is already on line {first}");

@@ -55,7 +55,9 @@ impl<R: BufRead> Reader<R> {
     /// The next record, or `None` at the end of a complete dump.
     pub(super) fn next(&mut self) -> Result<Option<DecodedRecord>, DumpError> {
         loop {
-            let (first, line, mut bytes) = (self.skip_space()?, self.line, Vec::new());
+            let first = self.skip_space()?;
+            let line = self.line;
+            let mut bytes = Vec::new();
             match (self.syntax, first) {
                 (Syntax::Array, None) => {
                     return Err(self.invalid_record("the array is truncated: it has no closing `]`"));
@@ -105,7 +107,9 @@ impl<R: BufRead> Reader<R> {
     /// Reads up to the comma or bracket after an array element, and consumes that too. It only finds the
     /// end: the JSON parser validates the element.
     fn read_element(&mut self, element: &mut Vec<u8>) -> io::Result<()> {
-        let (mut depth, mut quoted, mut escaped) = (0_usize, false, false);
+        let mut depth = 0_usize;
+        let mut quoted = false;
+        let mut escaped = false;
         for byte in self.input.by_ref().take(MAX_RECORD_BYTES as u64 + 1).bytes() {
             let byte = byte?;
             match byte {

@@ -15,7 +15,8 @@ const CONCURRENT_READS: usize = 32;
 /// [`StoreError`].
 pub async fn budget_names(memory: &SharedMemory) -> Result<Vec<String>, StoreError> {
     let filter = Filter::default().and(&["limit"], "$gte", 0.into())?.and(&["spent"], "$gte", 0.into())?;
-    let (mut search, mut names) = (Query::prefix("").filter(filter).limit(1000), Vec::new());
+    let mut search = Query::prefix("").filter(filter).limit(1000);
+    let mut names = Vec::new();
     loop {
         let page = with_retries(memory, || memory.store().search(&search)).await?;
         search.after = page.entries.last().map(|entry| entry.key.clone());

@@ -79,14 +79,16 @@ impl PendingCalls {
         let (UpdateError::Store(cause) | UpdateError::Unknown { source: cause, .. }) = &**error else {
             return;
         };
-        let (now, limit) = (clock.now(), store.request_timeout() / 2);
+        let now = clock.now();
+        let limit = store.request_timeout() / 2;
         let mut queues = self.queues();
         let Some(CallQueue { calls, .. }) = queues.get_mut(key).filter(|_| cause.is_retryable()) else {
             return;
         };
         let overdue = calls.iter().take_while(|pending| now.since(pending.arrived_at) >= limit).count();
         for pending in calls.drain(..overdue) {
-            let (store, source) = (store.name().to_owned(), with_causes(cause).into());
+            let store = store.name().to_owned();
+            let source = with_causes(cause).into();
             let _ = pending.reply.send(Err(BudgetError::memory(StoreError::Unavailable { store, source })));
         }
     }

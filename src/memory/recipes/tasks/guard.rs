@@ -70,7 +70,8 @@ impl TaskQueue {
     /// [`TaskError::Memory`] if the store fails, or if `ttl` is not between 4 ms and 24 days.
     /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
     pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
-        let (ttl, sent_at) = (checked_ttl(ttl)?, self.memory.clock.now());
+        let ttl = checked_ttl(ttl)?;
+        let sent_at = self.memory.clock.now();
         let Some(Claimed { claim, attempt, waited, .. }) =
             self.claim_in_detail(holder, ttl.as_duration()).await?
         else {
@@ -91,8 +92,9 @@ impl TaskQueue {
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn hold(&self, claim: Claim, ttl: Duration) -> Result<ClaimGuard, TaskError> {
-        let (queue, ttl, sent_at) =
-            (self.without_idempotency_key(), checked_ttl(ttl)?, self.memory.clock.now());
+        let queue = self.without_idempotency_key();
+        let ttl = checked_ttl(ttl)?;
+        let sent_at = self.memory.clock.now();
         let id = self.memory.new_operation().0 as u64;
         queue.apply_action(&claim, ClaimAction::Resume { lease: ttl.as_duration(), guard: id }).await?;
         queue.guard(claim, Some(id), ttl, sent_at).await
@@ -150,7 +152,8 @@ impl ClaimGuard {
     /// loss.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, TaskError> {
         self.lease.protect(work).await.map_err(|reason| {
-            let (task, number) = (self.claim.task.clone(), self.claim.number);
+            let task = self.claim.task.clone();
+            let number = self.claim.number;
             match reason {
                 LostReason::QuorumGone => TaskError::Stale { task, number },
                 reason => TaskError::Lost { task, number, reason },

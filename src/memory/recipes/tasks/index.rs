@@ -35,7 +35,9 @@ impl IndexEntry {
     pub(super) fn parse(key: &str) -> Option<Self> {
         let (id, task) = key.split_once('/')?;
         let mut numbers = id.split('.').skip(1).map(|field| u64::from_str_radix(field, 16).ok());
-        let (time, timing, base_version) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        let time = numbers.next()??;
+        let timing = numbers.next()??;
+        let base_version = numbers.next()??;
         Some(Self {
             id: id.to_owned(),
             task: task.to_owned(),
@@ -91,7 +93,8 @@ impl TaskQueue {
         record: &mut Record,
         base_version: u64,
     ) -> Result<Vec<Write>, FormError> {
-        let (index, time) = (record.index.prefix(), record.time);
+        let index = record.index.prefix();
+        let time = record.time;
         let timing = if record.holder.is_some() { Timing::Held } else { record.timing }.encode();
         let nonce = self.memory.new_operation().0 as u64;
         let old = std::mem::replace(
@@ -132,7 +135,8 @@ impl TaskQueue {
         &self,
         entry: &IndexEntry,
     ) -> Result<Option<(Record, u64)>, StoreError> {
-        let (store, key) = (self.memory.store(), self.record_key(&entry.task));
+        let store = self.memory.store();
+        let key = self.record_key(&entry.task);
         let (value, version) = match read(&self.memory, &key).await {
             Err(StoreError::KeyLost { .. }) => {
                 tracing::warn!(
@@ -156,7 +160,8 @@ impl TaskQueue {
             // The entry's writer is presumed dead, but could still write the record. Rewrite the record
             // unchanged: the new version makes that write fail, and lets the next reader delete the entry.
             _ if self.now().saturating_sub(entry.time) > GRACE_MICROS => {
-                let (expected, operation_id) = (Some(version), self.memory.new_operation());
+                let expected = Some(version);
+                let operation_id = self.memory.new_operation();
                 let change =
                     Change { value: value.as_deref(), fence: None, expected, operation: operation_id };
                 with_retries(&self.memory, || store.write(&key, change)).await?;
@@ -227,7 +232,8 @@ impl TaskQueue {
         let mut entries = self.entries(Index::Dead, after, limit.saturating_add(1)).await?;
         let now = self.now();
         entries.retain(|entry| entry.time <= now);
-        let (mut page, mut bytes) = (DeadTasks::default(), 0);
+        let mut page = DeadTasks::default();
+        let mut bytes = 0;
         for (seen, entry) in (1..=limit).zip(&entries) {
             if let Some((record, _)) = self.load_current_record(entry).await? {
                 bytes += record.payload.len();

@@ -13,7 +13,9 @@ use crate::memory::{RESERVED, SharedMemory, StoreError};
 /// # Errors
 /// [`TaskError::Memory`] if the store fails.
 pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError> {
-    let (prefix, mut after, mut names) = (format!("{RESERVED}tasks/"), None::<String>, Vec::new());
+    let prefix = format!("{RESERVED}tasks/");
+    let mut after = None::<String>;
+    let mut names = Vec::new();
     while let Some(key) =
         with_retries(memory, || memory.store().keys(&prefix, after.as_deref(), 1)).await?.pop()
     {

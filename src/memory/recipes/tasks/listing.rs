@@ -74,7 +74,9 @@ impl TaskQueue {
         let mut listing = Query::prefix(self.record_key("")).max_bytes(PAGE_BYTES);
         listing.after = after.map(|task| self.record_key(task));
         listing.limit = limit.saturating_add(1).min(CHUNK_SIZE);
-        let (mut page, mut examined, mut bytes) = (OpenTasks::default(), 0, 0);
+        let mut page = OpenTasks::default();
+        let mut examined = 0;
+        let mut bytes = 0;
         loop {
             let found = with_retries(&self.memory, || self.memory.store().search(&listing)).await?;
             for Entry { key, value, .. } in &found.entries {

@@ -57,8 +57,8 @@ impl TaskQueue {
     /// [`TaskError::Memory`] if the store fails. The call can be repeated.
     pub async fn migrate_old_tasks(&self, prefix: &str) -> Result<usize, TaskError> {
         self.check_name()?;
-        let (mut moved, mut listing) =
-            (MigrationLog { queue: self, tasks: 0 }, Query::prefix(self.old_key(prefix)));
+        let mut moved = MigrationLog { queue: self, tasks: 0 };
+        let mut listing = Query::prefix(self.old_key(prefix));
         while let Some(page) = self.next_page(&mut listing).await? {
             self.move_page(&page, &mut moved).await?;
         }
@@ -170,7 +170,8 @@ impl TaskQueue {
         if read(&self.memory, &marker).await?.0.is_some() {
             return Ok(false);
         }
-        let (mut moved, mut ambiguous) = (MigrationLog { queue: self, tasks: 0 }, 0_usize);
+        let mut moved = MigrationLog { queue: self, tasks: 0 };
+        let mut ambiguous = 0_usize;
         let mut listing = Query::prefix(self.old_key(""));
         while let Some(mut page) = self.next_page(&mut listing).await? {
             let is_ambiguous = |entry: &mut Entry| {
@@ -206,7 +207,8 @@ impl TaskQueue {
     }
 
     async fn move_page(&self, entries: &[Entry], moved: &mut MigrationLog<'_>) -> Result<(), TaskError> {
-        let (mut tasks, mut writes) = (Vec::new(), Vec::new());
+        let mut tasks = Vec::new();
+        let mut writes = Vec::new();
         for Entry { key, value, version, .. } in entries {
             let Some(old) = self.old_task(value) else { continue };
             tasks.push(self.task_at(key));

@@ -78,7 +78,8 @@ impl TaskQueue {
 
     /// Moves one old task, and returns whether this call did so.
     pub(super) async fn move_task(&self, task: &str) -> Result<bool, TaskError> {
-        let (key, mut conflicts) = (self.old_key(task), 0);
+        let key = self.old_key(task);
+        let mut conflicts = 0;
         let lacks_transactions = !has_transactions(&self.memory);
         loop {
             let (existing, base_version) = self.load(task).await?;
@@ -122,7 +123,8 @@ impl TaskQueue {
         let mut record = Record::new(old.payload, None, self.now());
         record.claims = old.claims;
         if let Some(OldHolder { name, until_unix_ms }) = old.holder {
-            (record.holder, record.time) = (Some(name), until_unix_ms.saturating_mul(1000));
+            record.holder = Some(name);
+            record.time = until_unix_ms.saturating_mul(1000);
         }
         let mut writes = self.writes_to_save(task, &mut record, base_version)?;
         let key = self.old_key(task);

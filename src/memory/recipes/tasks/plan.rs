@@ -179,7 +179,9 @@ impl TaskQueue {
     async fn plan_purge(&self, index: Index, age: Duration) -> Result<Plan, TaskError> {
         let limit = if has_transactions(&self.memory) { MAX_PURGED } else { 1 };
         let cutoff = self.now().saturating_sub(micros(age));
-        let (mut writes, mut purged, mut after) = (Vec::new(), 0, None);
+        let mut writes = Vec::new();
+        let mut purged = 0;
+        let mut after = None;
         let mut shards = Shards::default();
         let more = 'pages: loop {
             let page = self.entries(index, after.as_deref(), limit + 1).await?;

@@ -141,7 +141,9 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn new(payload: Vec<u8>, max_attempts: Option<NonZeroU32>, now: u64) -> Self {
-        let (index, entry, timing) = (Index::Due, String::new(), Timing::Free);
+        let index = Index::Due;
+        let entry = String::new();
+        let timing = Timing::Free;
         Self {
             format: FormatVersion,
             index,
@@ -172,7 +174,8 @@ impl Record {
     /// Postpones a task that has just become free. A dead task has nothing to wait for.
     pub(super) fn delay(&mut self, delay: Duration) {
         if self.index == Index::Due && !delay.is_zero() {
-            (self.time, self.timing) = (self.time.saturating_add(micros(delay)), Timing::Held);
+            self.time = self.time.saturating_add(micros(delay));
+            self.timing = Timing::Held;
         }
     }
 
@@ -287,7 +290,9 @@ impl Record {
     }
 
     fn release(&mut self, index: Index, now: u64) {
-        (self.index, self.holder, self.time) = (index, None, now);
+        self.index = index;
+        self.holder = None;
+        self.time = now;
         self.changed = Some(now);
     }
 }

@@ -76,7 +76,8 @@ impl Renewal {
             }
         };
         let Self { queue, claim, .. } = &renewal;
-        let (lock_name, clock) = (format!("{}/{}", queue.name, claim.task), queue.memory.clock.clone());
+        let lock_name = format!("{}/{}", queue.name, claim.task);
+        let clock = queue.memory.clock.clone();
         let owner = Owner::from_bits(queue.memory.new_operation().0);
         let lease = Lease::new(lock_name, owner, Some(token), valid_until, cap, clock);
         let (stop, stopped) = oneshot::channel();
@@ -91,7 +92,8 @@ impl Renewal {
                 stop = &mut stopped => break stop.is_err(),
                 event = self.next() => event,
             };
-            let (queue, task) = (&self.queue.name, &self.claim.task);
+            let queue = &self.queue.name;
+            let task = &self.claim.task;
             match event {
                 Event::Extended { valid_until, .. } => lease.prolong(valid_until),
                 Event::NotExtended { .. } => {
@@ -113,7 +115,9 @@ impl Renewal {
             && let Err(TaskError::Memory(error)) =
                 self.queue.apply_action(&self.claim, ClaimAction::Abandon { guard }).await
         {
-            let (queue, task, error) = (&self.queue.name, &self.claim.task, with_causes(&*error));
+            let queue = &self.queue.name;
+            let task = &self.claim.task;
+            let error = with_causes(&*error);
             tracing::warn!(queue, task, error, "the task was not given back; its claim is left to expire");
         }
     }
@@ -125,7 +129,9 @@ impl Renewal {
                 match self.outputs.remove(0) {
                     Output::Event(event) => return event,
                     Output::Renew { asked: sent_at } => {
-                        let (queue, claim, ttl) = (self.queue.clone(), self.claim.clone(), self.ttl);
+                        let queue = self.queue.clone();
+                        let claim = self.claim.clone();
+                        let ttl = self.ttl;
                         self.request =
                             Some((sent_at, Box::pin(async move { queue.extend(&claim, ttl).await })));
                     }
@@ -150,7 +156,8 @@ impl Renewal {
     }
 
     fn on_reply(&mut self, sent_at: Timestamp, answer: Result<(), TaskError>) -> Input {
-        (self.request, self.last_error) = (None, answer.err());
+        self.request = None;
+        self.last_error = answer.err();
         let answer = match self.last_error {
             None => Ok(()),
             Some(TaskError::Stale { .. }) => Err(Fault::Gone),

@@ -17,7 +17,8 @@ const PAGE_SIZE: usize = 1000;
 /// # Errors
 /// [`TaskError::Memory`] if the store fails. The repair can be repeated.
 pub async fn repair_queues(memory: &SharedMemory) -> Result<Vec<(String, String)>, TaskError> {
-    let (store, prefix) = (memory.store(), format!("{RESERVED}tasks/"));
+    let store = memory.store();
+    let prefix = format!("{RESERVED}tasks/");
     // No task can be added while the floors of its shard are lost.
     for key in (0..=u8::MAX).map(shard_key) {
         match read(memory, &key).await {
@@ -25,7 +26,8 @@ pub async fn repair_queues(memory: &SharedMemory) -> Result<Vec<(String, String)
             other => drop(other?),
         }
     }
-    let (mut lost, mut after) = (Vec::new(), None::<String>);
+    let mut lost = Vec::new();
+    let mut after = None::<String>;
     loop {
         let mut keys = with_retries(memory, || store.keys(&prefix, after.as_deref(), PAGE_SIZE)).await?;
         for (name, entry) in keys.iter().filter_map(|key| parse(key.strip_prefix(&prefix)?)) {

@@ -69,7 +69,8 @@ impl TaskQueue {
         let clock = &self.memory.clock;
         let waiters = &local(&self.memory).waiters;
         let poll = (!timeout.is_zero()).then(|| waiters.join(&self.name, clock.now()));
-        let (started, mut poller) = (clock.now(), None);
+        let started = clock.now();
+        let mut poller = None;
         while !cancelled.is_cancelled() {
             let waited = clock.now().since(started);
             let request = Request::Claim { holder, lease, respects_backoff };

@@ -220,7 +220,8 @@ impl Pager {
 
     /// Returns false if the entry does not fit, which completes the page.
     pub(in crate::memory) fn push(&mut self, entry: Entry) -> bool {
-        let (count, bytes) = (self.page.entries.len(), entry.bytes());
+        let count = self.page.entries.len();
+        let bytes = entry.bytes();
         self.page.more |= count == self.limit || (count > 0 && bytes > self.byte_budget);
         if !self.page.more {
             self.byte_budget = self.byte_budget.saturating_sub(bytes);

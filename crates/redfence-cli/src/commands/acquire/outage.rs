@@ -31,7 +31,8 @@ struct UsedOwners(Mutex<BTreeMap<String, BTreeSet<Owner>>>);
 impl OutageWait {
     /// Starts the timeout, if there is one. Zero means none.
     pub(crate) fn start(timeout: Option<Duration>) -> Option<Self> {
-        let (clock, timeout) = (SystemClock::default(), timeout.filter(|timeout| !timeout.is_zero())?);
+        let clock = SystemClock::default();
+        let timeout = timeout.filter(|timeout| !timeout.is_zero())?;
         Some(Self { started_at: clock.now(), clock, timeout, used_owners: Arc::default() })
     }
 
@@ -65,9 +66,11 @@ impl OutageWait {
         lock_name: &str,
         attempt: impl Fn() -> F,
     ) -> Result<T, AcquireError> {
-        let (mut latest, mut failures) = (None, 0);
+        let mut latest = None;
+        let mut failures = 0;
         let trying = async {
-            let (entropy, mut cleaned_up) = (SystemEntropy::default(), false);
+            let entropy = SystemEntropy::default();
+            let mut cleaned_up = false;
             loop {
                 let error = match attempt().await {
                     Err(error @ AcquireError::Contended { .. }) if cleaned_up => return Err(error),
@@ -110,8 +113,11 @@ impl OutageWait {
                 answers.collect()
             }
         };
-        let (lock_name, quorum) = (lock_name.to_owned(), locks.quorum());
-        let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), failures.max(1));
+        let lock_name = lock_name.to_owned();
+        let quorum = locks.quorum();
+        let needed = quorum.needed();
+        let nodes = quorum.nodes();
+        let attempts = failures.max(1);
         Err(AcquireError::NoQuorum {
             resource: lock_name,
             needed,

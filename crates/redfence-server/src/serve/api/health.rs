@@ -46,7 +46,9 @@ pub(super) async fn alive() -> impl IntoResponse {
 ))]
 pub(super) async fn ready(State(server): StateExtractor) -> (StatusCode, Json<Ready>) {
     let health = server.health.check().await;
-    let (nodes, needed, store) = (health.nodes, server.locks.quorum().needed(), health.store.is_ok());
+    let nodes = health.nodes;
+    let needed = server.locks.quorum().needed();
+    let store = health.store.is_ok();
     let ready = health.is_ready() && !server.stop.is_cancelled();
     let unfinished_imports = Some(health.unfinished_imports).filter(|imports| *imports > 0);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -67,7 +67,8 @@ pub(super) async fn read(
     Query(query): Query<LeaderQuery>,
 ) -> Result<Json<Election>, Problem> {
     let target = server.lock_target(&client, &name)?;
-    let (election, wait) = (server.locks.election(&name), checked_wait(query.wait_ms)?);
+    let election = server.locks.election(&name);
+    let wait = checked_wait(query.wait_ms)?;
     if query.known.is_none() && !wait.is_zero() {
         return Err(Problem::invalid("wait_ms: needs known, the token in the previous response or 0"));
     }

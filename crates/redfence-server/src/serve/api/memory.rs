@@ -167,7 +167,8 @@ pub(super) async fn fetch(
     }
     let fence = lease.and_then(|lease| lease.fence());
     let mut options = Fetch::default();
-    (options.fence, options.embeddings) = (fence.as_ref(), embeddings);
+    options.fence = fence.as_ref();
+    options.embeddings = embeddings;
     let read = match single_header(headers, RESERVE_HEADER)? {
         None | Some(b"false") => reader.read(options).await,
         Some(b"true") if headers.contains_key(LEASE_HEADER) => {

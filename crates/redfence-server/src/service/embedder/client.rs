@@ -243,7 +243,8 @@ impl Endpoint {
                 while let Some(larger) = refused_sizes.pop()
                     && let Ok(whole) = self.request(first_piece(rest, larger)).await
                 {
-                    (size, vector) = (larger, whole);
+                    size = larger;
+                    vector = whole;
                 }
                 embedded.vectors.push(vector);
             }
