@@ -28,8 +28,13 @@ impl fmt::Display for Record {
             Some(epoch) => write!(f, "epoch {epoch}")?,
             None => f.write_str("epoch none")?,
         }
-        self.high.map_or(Ok(()), |high| write!(f, " high {high}"))?;
-        self.joining.map_or(Ok(()), |epoch| write!(f, " joining {epoch}"))
+        if let Some(high) = self.high {
+            write!(f, " high {high}")?;
+        }
+        if let Some(epoch) = self.joining {
+            write!(f, " joining {epoch}")?;
+        }
+        Ok(())
     }
 }
 
@@ -96,8 +101,8 @@ impl fmt::Display for Round {
         match self {
             Self::Grant => f.write_str("grant"),
             Self::Confirm => f.write_str("confirm"),
-            Self::Extend(n) => write!(f, "extend {n}"),
-            Self::Restore(n) => write!(f, "restore {n}"),
+            Self::Extend(number) => write!(f, "extend {number}"),
+            Self::Restore(number) => write!(f, "restore {number}"),
             Self::Release => f.write_str("release"),
         }
     }

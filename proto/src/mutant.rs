@@ -23,7 +23,10 @@ impl Mutants {
         #[cfg(feature = "mutants")]
         return Mutant::ALL.iter().copied().find(|mutant| mutant.name() == name).map(Self::only);
         #[cfg(not(feature = "mutants"))]
-        return Some(Self::NONE).filter(|none| none.name() == Some(name));
+        {
+            let _ = name;
+            None
+        }
     }
 
     /// The name of the mutant in force.

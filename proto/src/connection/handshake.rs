@@ -49,14 +49,19 @@ impl Handshakes {
     /// A request is about to be sent. `unusable`: the latest handshake showed that the node cannot be used.
     pub fn request(&mut self, connection: u64, now: Timestamp, unusable: bool) -> Due {
         let is_stale = self.is_stale(connection, now);
-        let is_new = core::mem::replace(&mut self.connection, connection) != connection;
+        let is_new = self.connection != connection;
+        self.connection = connection;
         // If scripts cannot see the incarnation, make all requests on a new connection wait for the
         // handshake. It then takes more than one script call, so they cannot just be queued behind it.
-        self.is_complete &= !(is_new && self.hides_incarnation);
+        if is_new && self.hides_incarnation {
+            self.is_complete = false;
+        }
         // An unusable node may have been repaired meanwhile, so its request waits for the new result.
-        if is_new || !self.is_complete || is_stale && unusable {
+        let may_be_repaired = is_stale && unusable;
+        if is_new || !self.is_complete || may_be_repaired {
             Due::First
         } else if is_stale {
+            // Restart the interval before the result arrives, so that only this request queues a handshake.
             self.last_at = now;
             Due::InPassing
         } else {

@@ -112,15 +112,25 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
     /// [`early_release`](Self::early_release) next.
     pub fn answer(&mut self, matches: impl Fn(&R) -> bool, reply: &mut A) -> Option<R> {
         let Some(first) = self.first.take_if(|first| matches(first)) else {
-            self.pipelined.as_mut().filter(|pipelined| matches(&pipelined.release))?.reply =
-                Some(reply.clone());
+            // Only `early_release` can tell whether the reply to a pipelined release counts.
+            if let Some(pipelined) = &mut self.pipelined
+                && matches(&pipelined.release)
+            {
+                pipelined.reply = Some(reply.clone());
+            }
             return None;
         };
-        self.pipelined.iter_mut().for_each(|pipelined| pipelined.previous_connection = first.connection());
-        // After a failure, keep the earlier reply for the next repetition.
-        let removal_reply = self.removal_reply.take_if(|_| reply.effect() != Effect::Failed);
-        if let Some(removal_reply) = removal_reply.filter(|_| reply.effect() == Effect::Absent) {
-            *reply = *removal_reply;
+        if let Some(pipelined) = &mut self.pipelined {
+            pipelined.previous_connection = first.connection();
+        }
+        if let Some(earlier_reply) = self.removal_reply.take() {
+            match reply.effect() {
+                // The key may be missing only because the earlier copy has removed it (R31).
+                Effect::Absent => *reply = *earlier_reply,
+                // After a failure, keep the earlier reply for the next repetition.
+                Effect::Failed => self.removal_reply = Some(earlier_reply),
+                Effect::Removed | Effect::Other => {}
+            }
         }
         Some(first)
     }
@@ -128,42 +138,38 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
     /// Returns a release that was sent behind another request, with its reply, once both are answered. If
     /// that reply does not count, queues the release again instead.
     pub fn early_release(&mut self) -> Option<Box<(R, A)>> {
-        let pipelined =
-            self.pipelined.take_if(|pipelined| self.first.is_none() && pipelined.reply.is_some())?;
+        if self.first.is_some() {
+            return None;
+        }
+        let pipelined = self.pipelined.take_if(|pipelined| pipelined.reply.is_some())?;
         let PipelinedRelease { release, reply, previous_connection } = *pipelined;
         let reply = reply?;
-        if previous_connection.is_some()
-            && previous_connection == release.connection()
-            && reply.effect() != Effect::Failed
-        {
+        let was_in_order = previous_connection.is_some() && previous_connection == release.connection();
+        if was_in_order && reply.effect() != Effect::Failed {
             return Some(Box::new((release, reply)));
         }
         // Resend the release, because it may have been executed before the preceding request, or not at all.
-        self.removal_reply = (reply.effect() != Effect::Absent).then(|| Box::new(reply));
+        let may_have_removed_key = reply.effect() != Effect::Absent;
+        self.removal_reply = if may_have_removed_key { Some(Box::new(reply)) } else { None };
         self.waiting.push_front(release);
         None
     }
 
     fn can_send(&self, request: &R, pipelines: bool) -> bool {
-        let may_follow =
-            |first: &R| pipelines && request.round() == Round::Release && first.connection().is_some();
-        self.pipelined.is_none() && self.first.as_ref().is_none_or(may_follow)
+        if self.pipelined.is_some() {
+            return false;
+        }
+        let Some(first) = &self.first else { return true };
+        // A release can be ordered only behind a request whose connection is known (R12).
+        pipelines && request.round() == Round::Release && first.connection().is_some()
     }
 
     fn start(&mut self, request: R) -> &mut R {
-        match self.first {
-            None => self.first.insert(request),
-            Some(_) => {
-                &mut self
-                    .pipelined
-                    .insert(Box::new(PipelinedRelease {
-                        release: request,
-                        reply: None,
-                        previous_connection: None,
-                    }))
-                    .release
-            }
+        if self.first.is_none() {
+            return self.first.insert(request);
         }
+        let pipelined = PipelinedRelease { release: request, reply: None, previous_connection: None };
+        &mut self.pipelined.insert(Box::new(pipelined)).release
     }
 }
 

@@ -52,18 +52,18 @@ impl Traffic {
     /// Counts a request as in flight, and decides whether to send it. The number in flight is limited only
     /// after the node has been silent for `max_silence`.
     pub fn enter(&mut self, now: Timestamp, max_silence: Duration) -> Admission {
-        // Restart the silence at the first request in flight, because an idle node owes no reply.
         let silence = self.silent_since.map_or(Duration::ZERO, |silent_since| now.since(silent_since));
         self.in_flight += 1;
         if self.in_flight == 1 {
+            // Restart the silence at the first request in flight, because an idle node owes no reply.
             self.silent_since = self.silent_since.max(Some(now));
+            if silence > IDLE {
+                return Admission::AfterPause;
+            }
         }
         let limit = if self.last_failed { MAX_AFTER_FAILURE } else { MAX_UNANSWERED };
-        match self.in_flight {
-            1 if silence > IDLE => Admission::AfterPause,
-            in_flight if in_flight <= limit || silence < max_silence => Admission::Send,
-            _ => Admission::Refuse,
-        }
+        let is_unresponsive = silence >= max_silence;
+        if is_unresponsive && self.in_flight > limit { Admission::Refuse } else { Admission::Send }
     }
 
     /// Counts a request as completed. Call it for a refused one too.
@@ -73,7 +73,10 @@ impl Traffic {
 
     /// Notes whether the node has answered.
     pub fn note(&mut self, answered: bool, now: Timestamp) {
-        (self.last_failed, self.silent_since) = (!answered, self.silent_since.max(answered.then_some(now)));
+        self.last_failed = !answered;
+        if answered {
+            self.silent_since = self.silent_since.max(Some(now));
+        }
     }
 }
 

@@ -100,6 +100,13 @@ pub struct Election<A, D> {
     views: Vec<(bool, View<A, D>)>,
 }
 
+/// One member's report that a server is the primary.
+struct Report<'a, A, D> {
+    is_vote: bool,
+    primary: &'a Server<A>,
+    detail: &'a D,
+}
+
 impl<A: Clone + PartialEq, D> Election<A, D> {
     /// Begins a round. The voters are the cluster's known `primaries`, or the configured `seeds` if none is
     /// known. The `replicas` and any other seeds are queried too, but do not vote.
@@ -135,22 +142,25 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
 
     /// Takes the reply of one member. A voter that answers at two addresses has one vote.
     pub fn hear(&mut self, member: Server<A>, view: View<A, D>) {
-        let is_listed = self.members[..self.voter_addresses].contains(&member.address);
-        let votes = is_listed && !self.replied.iter().any(|earlier| earlier.is(&member));
-        if votes {
+        let is_voter = self.members[..self.voter_addresses].contains(&member.address);
+        let has_voted = self.replied.iter().any(|earlier| earlier.is(&member));
+        let has_voted_at_this_address = self.replied.iter().any(|earlier| earlier.address == member.address);
+        let is_vote = is_voter && !has_voted;
+        if is_vote {
             self.replied.push(member);
-        } else if is_listed && !self.replied.iter().any(|earlier| earlier.address == member.address) {
+        } else if is_voter && !has_voted_at_this_address {
+            // Two of the addresses reach one voter, so there is one voter fewer.
             self.voters = self.replied.len().max(self.voters - 1);
         }
-        self.views.push((votes, view));
+        self.views.push((is_vote, view));
     }
 
     /// Whether enough voters have named a primary, not necessarily the same one.
     pub fn has_enough(&self) -> bool {
-        let replies = self.reported_primaries().filter(|(is_voter, ..)| *is_voter).count();
+        let votes = self.reports().filter(|report| report.is_vote).count();
         match self.purpose {
-            Purpose::Discovery => replies > 0,
-            Purpose::Confirmation => replies * 2 > self.voters,
+            Purpose::Discovery => votes > 0,
+            Purpose::Confirmation => votes * 2 > self.voters,
         }
     }
 
@@ -159,29 +169,30 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
     /// # Errors
     /// The reason why the replies determine no primary.
     pub fn result(&self) -> Result<Elected<'_, A, D>, Undecided<&A>> {
-        let is_replaced = |primary| {
-            self.views
-                .iter()
-                .any(|(_, view)| matches!(view, View::Replacing(old) if self.are_one(old, primary)))
-        };
-        let named: Vec<_> =
-            self.reported_primaries().filter(|(_, primary, _)| !is_replaced(*primary)).collect();
-        let naming = |primary| named.iter().filter(move |(_, other, _)| self.are_one(other, primary));
-        let mentions = |primary| naming(primary).count();
-        let identical_reports = |primary| named.iter().filter(|(_, other, _)| *other == primary).count();
-        let most_named =
-            named.iter().max_by_key(|(_, primary, _)| (mentions(*primary), identical_reports(*primary)));
-        let Some(&(_, primary, detail)) = most_named else {
+        let reports: Vec<_> =
+            self.reports().filter(|report| !self.is_being_replaced(report.primary)).collect();
+        let reports_of = |server| reports.iter().filter(move |report| self.are_one(report.primary, server));
+        let mentions = |server| reports_of(server).count();
+        let identical_mentions = |server| reports.iter().filter(|report| report.primary == server).count();
+
+        // The first count chooses the server, and the second one among its addresses and IDs.
+        let most_named = reports
+            .iter()
+            .max_by_key(|report| (mentions(report.primary), identical_mentions(report.primary)));
+        let Some(&Report { primary, detail, .. }) = most_named else {
             return Err(if self.views.is_empty() { Undecided::Silence } else { Undecided::Failover });
         };
-        let is_rival = |other| {
-            !self.are_one(other, primary)
-                && (self.electorate == Electorate::Sentinels || mentions(other) == mentions(primary))
-        };
-        if let Some((_, other, _)) = named.iter().find(|(_, other, _)| is_rival(*other)) {
-            return Err(Undecided::Rivals(&primary.address, &other.address));
+
+        for other in reports.iter().filter(|report| !self.are_one(report.primary, primary)) {
+            let is_rival = match self.electorate {
+                Electorate::Sentinels => true,
+                Electorate::Cluster => mentions(other.primary) == mentions(primary),
+            };
+            if is_rival {
+                return Err(Undecided::Rivals(&primary.address, &other.primary.address));
+            }
         }
-        let votes = naming(primary).filter(|(is_voter, ..)| *is_voter).count();
+        let votes = reports_of(primary).filter(|report| report.is_vote).count();
         Ok(Elected { primary, detail, by_majority: votes * 2 > self.voters })
     }
 
@@ -190,21 +201,26 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
         if self.electorate == Electorate::Cluster && !one.id.is_empty() && !other.id.is_empty() {
             return one.id == other.id;
         }
-        let mut rest: Vec<_> =
+        // Search for a chain from `one` to `other` in which each link is a shared address or ID.
+        let mut unvisited: Vec<_> =
             self.views.iter().map(|(_, View::Primary(server, _) | View::Replacing(server))| server).collect();
         let mut linked = vec![one];
         while let Some(next) = linked.pop() {
             if next.is(other) {
                 return true;
             }
-            linked.extend(rest.extract_if(.., |server| server.is(next)));
+            linked.extend(unvisited.extract_if(.., |server| server.is(next)));
         }
         false
     }
 
-    fn reported_primaries(&self) -> impl Iterator<Item = (bool, &Server<A>, &D)> {
-        self.views.iter().filter_map(|(is_voter, view)| match view {
-            View::Primary(primary, detail) => Some((*is_voter, primary, detail)),
+    fn is_being_replaced(&self, server: &Server<A>) -> bool {
+        self.views.iter().any(|(_, view)| matches!(view, View::Replacing(old) if self.are_one(old, server)))
+    }
+
+    fn reports(&self) -> impl Iterator<Item = Report<'_, A, D>> {
+        self.views.iter().filter_map(|(is_vote, view)| match view {
+            View::Primary(primary, detail) => Some(Report { is_vote: *is_vote, primary, detail }),
             View::Replacing(_) => None,
         })
     }

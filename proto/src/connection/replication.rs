@@ -52,9 +52,13 @@ pub struct Replication {
 impl Replication {
     /// For a new connection, before anything has been observed.
     pub const fn new(wait: Wait) -> Self {
-        // Expect one replica at first, so that a primary without any must be confirmed. Its only replica may
-        // just have been promoted.
-        Self { wait, attached: matches!(wait, Wait::All) as u32, caught_up: 0 }
+        let attached = match wait {
+            // Expect one replica at first, so that a primary without any must be confirmed. Its only replica
+            // may just have been promoted.
+            Wait::All => 1,
+            Wait::Replicas(_) => 0,
+        };
+        Self { wait, attached, caught_up: 0 }
     }
 
     /// The argument for `WAIT`.
@@ -68,6 +72,7 @@ impl Replication {
     /// Takes the offsets of the attached replicas.
     pub fn observe(&mut self, offsets: &[u64]) -> Verdict {
         let count = self.keeping_up(offsets);
+        // A missing replica may have been promoted (R19).
         if count < self.attached {
             return Verdict::Confirm;
         }
@@ -77,8 +82,10 @@ impl Replication {
 
     /// Takes the reply to `WAIT`.
     pub const fn judge(&self, acknowledged: u32) -> Verdict {
+        if acknowledged >= self.required() {
+            return Verdict::Proceed;
+        }
         match self.wait {
-            _ if acknowledged >= self.required() => Verdict::Proceed,
             Wait::All => Verdict::Confirm,
             Wait::Replicas(_) => Verdict::Refuse,
         }
@@ -89,14 +96,18 @@ impl Replication {
     pub fn confirmed(&mut self, offsets: &[u64], acknowledged: Option<u32>) {
         let mut descending = offsets.to_vec();
         descending.sort_unstable_by(|a, b| b.cmp(a));
-        if let Some(behind) = acknowledged.and_then(|count| descending.get(count as usize)) {
-            self.caught_up = behind + 1;
+        // `WAIT` reports only a count, so assume that it counts the replicas with the largest offsets.
+        if let Some(count) = acknowledged
+            && let Some(largest_lagging_offset) = descending.get(count as usize)
+        {
+            self.caught_up = largest_lagging_offset + 1;
         }
         self.attached = self.keeping_up(offsets);
     }
 
     fn keeping_up(&self, offsets: &[u64]) -> u32 {
-        u32::try_from(offsets.iter().filter(|offset| **offset >= self.caught_up).count()).unwrap_or(u32::MAX)
+        let count = offsets.iter().filter(|offset| **offset >= self.caught_up).count();
+        u32::try_from(count).unwrap_or(u32::MAX)
     }
 }
 

@@ -51,16 +51,21 @@ impl Identity {
     /// Whether a join may use the server: as a voter if `as_voter`, and otherwise as a non-voting node. An
     /// alias may be a non-voting node, so that a list which names a server twice can be bootstrapped.
     pub const fn joins(self, as_voter: bool) -> bool {
-        self.counts() || matches!(self, Self::Alias(_)) && !as_voter
+        match self {
+            Self::Own => true,
+            Self::Alias(_) => !as_voter,
+            Self::Misrouted(_) | Self::Unknown => false,
+        }
     }
 
     /// Whether a join may send this command.
     pub const fn permits(self, command: &Command) -> bool {
-        self.joins(matches!(
+        let as_voter = matches!(
             command,
             Command::Join { request: Request::Raise { .. } | Request::Forget { from: 1.. }, .. }
                 | Command::Read { claimed: false, .. }
-        ))
+        );
+        self.joins(as_voter)
     }
 }
 
@@ -85,7 +90,7 @@ pub fn begins_round(previous: Round, next: Round) -> bool {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Servers<I> {
     nodes: Vec<NodeBinding<I>>,
-    /// The latest departures, oldest first.
+    /// The latest departures, oldest first: the server, the node that left it, and the count after that.
     recent_departures: Vec<(I, NodeId, Departures)>,
     capacity: usize,
     /// The number of departures dropped from `recent_departures`. They may have concerned any server.
@@ -131,13 +136,16 @@ impl<I: PartialEq> Servers<I> {
     /// If the node is not in the list.
     pub fn identify(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
         let identity = self.bind(node, incarnation);
-        let alias = self.nodes[node.index()].alias;
         self.nodes[node.index()].refused_for = identity.other();
         match identity {
             Identity::Alias(other) => self.nodes[other.index()].alias = Some(node),
             Identity::Own => {
-                self.nodes[node.index()].alias =
-                    alias.filter(|alias| self.nodes[alias.index()].server.is_none())
+                // A node that has a server of its own is no longer an alias.
+                if let Some(alias) = self.nodes[node.index()].alias
+                    && self.nodes[alias.index()].server.is_some()
+                {
+                    self.nodes[node.index()].alias = None;
+                }
             }
             Identity::Misrouted(_) | Identity::Unknown => {}
         }
@@ -151,11 +159,12 @@ impl<I: PartialEq> Servers<I> {
     }
 
     fn bind(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
-        let is_known = self.nodes[node.index()].server == incarnation;
-        let Some(server) = incarnation.filter(|_| !is_known && !mutated!(self.mutants, ServerCountsTwice))
-        else {
+        // A server that hides its incarnation cannot be compared with the others.
+        let Some(server) = incarnation else { return Identity::Own };
+        let is_unchanged = self.nodes[node.index()].server.as_ref() == Some(&server);
+        if is_unchanged || mutated!(self.mutants, ServerCountsTwice) {
             return Identity::Own;
-        };
+        }
         self.depart(node);
         let other = self.node_of(&server);
         let binding = &mut self.nodes[node.index()];
@@ -164,8 +173,18 @@ impl<I: PartialEq> Servers<I> {
             return if is_alias { Identity::Alias(other) } else { Identity::Misrouted(other) };
         }
         if !mutated!(self.mutants, DepartureIgnored) {
-            let latest = self.recent_departures.iter().rfind(|(left, by, _)| *left == server && *by != node);
-            binding.required = binding.required.max(latest.map_or(self.forgotten, |(.., at)| *at));
+            // In a round that began before another node left this server, the server may already have counted
+            // for that node (R29).
+            let latest = self
+                .recent_departures
+                .iter()
+                .rfind(|(old_server, old_node, _)| *old_server == server && *old_node != node);
+            let required = match latest {
+                Some((_, _, count)) => *count,
+                // Any forgotten departure may have been from this server.
+                None => self.forgotten,
+            };
+            binding.required = binding.required.max(required);
         }
         binding.server = Some(server);
         Identity::Own
@@ -178,7 +197,8 @@ impl<I: PartialEq> Servers<I> {
         binding.has_departed = true;
         self.recent_departures.push((server, node, next));
         if self.recent_departures.len() > self.capacity {
-            (_, _, self.forgotten) = self.recent_departures.remove(0);
+            let (_, _, count) = self.recent_departures.remove(0);
+            self.forgotten = count;
         }
     }
 
@@ -189,7 +209,7 @@ impl<I: PartialEq> Servers<I> {
 
     /// The departures so far.
     pub fn departures(&self) -> Departures {
-        self.recent_departures.last().map_or(self.forgotten, |(.., at)| *at)
+        self.recent_departures.last().map_or(self.forgotten, |(_, _, count)| *count)
     }
 
     /// The departures that must precede a round in which this node counts. They never decrease.

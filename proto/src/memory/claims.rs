@@ -40,7 +40,10 @@ pub fn start_after_interruption(latest: u32, start: u32) -> u32 {
 /// The `start` with which a dead task has all its attempts again. It changes only if the task has died early, by a
 /// permanent failure.
 pub fn start_after_retry(latest: u32, start: u32, max_attempts: Option<NonZeroU32>) -> u32 {
-    start + max_attempts.map_or(0, |limit| attempts(latest, start) % limit)
+    match max_attempts {
+        Some(limit) => start + attempts(latest, start) % limit,
+        None => start,
+    }
 }
 
 /// The number that precedes a new task's first claim, and also the first version of its record. `None` if the name

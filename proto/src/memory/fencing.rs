@@ -88,8 +88,10 @@ impl Conditions<'_> {
     /// The token to which the lock's mark rises if this write is refused as stale. `None` unless the write
     /// has a token and no expected version.
     pub fn mark_if_stale(&self) -> Option<FencingToken> {
-        let fence = self.fence.filter(|_| self.expected.is_none() && !self.check_only)?;
-        Some(successor(fence.token))
+        if self.expected.is_some() || self.check_only {
+            return None;
+        }
+        self.fence.map(|fence| successor(fence.token))
     }
 }
 
@@ -131,15 +133,22 @@ pub struct Participant<'a> {
 /// The index of the first key that refuses the commit, and the reason.
 pub fn admit(keys: &mut [Participant<'_>], now: i64) -> Result<(), (usize, Refusal)> {
     for (index, key) in keys.iter_mut().enumerate() {
-        let admitted = key.fencing.admit_token(&key.conditions, key.version);
-        admitted.map_err(|seen| (index, Refusal::Fenced(seen)))?;
+        if let Err(mark) = key.fencing.admit_token(&key.conditions, key.version) {
+            return Err((index, Refusal::Fenced(mark)));
+        }
     }
-    let conflicts = |key: &Participant<'_>| key.conditions.expected.is_some_and(|at| at != key.version);
-    if let Some(index) = keys.iter().position(conflicts) {
-        return Err((index, Refusal::Conflict));
+    for (index, key) in keys.iter().enumerate() {
+        if key.conditions.expected.is_some_and(|expected| expected != key.version) {
+            return Err((index, Refusal::Conflict));
+        }
     }
-    let is_blocked = |key: &Participant<'_>| key.conditions.yields && key.fencing.reserved_until > Some(now);
-    keys.iter().position(is_blocked).map_or(Ok(()), |index| Err((index, Refusal::Reserved)))
+    for (index, key) in keys.iter().enumerate() {
+        let is_reserved = key.fencing.reserved_until.is_some_and(|until| now < until);
+        if key.conditions.yields && is_reserved {
+            return Err((index, Refusal::Reserved));
+        }
+    }
+    Ok(())
 }
 
 /// The marks that one step of the rule reads or changes.
@@ -208,7 +217,8 @@ impl Fencing {
 
     /// The mark of one lock.
     pub fn mark(&self, lock: &str) -> Option<&HighWaterMark> {
-        self.position(lock).ok().map(|at| &self.marks[at])
+        let index = self.position(lock).ok()?;
+        Some(&self.marks[index])
     }
 
     /// The deadline of the latest reservation, which may have passed.
@@ -228,6 +238,7 @@ impl Fencing {
         now: i64,
     ) -> Result<(), FencingToken> {
         self.admit_read(fence, reading, now)?;
+        // A renewal discards the value, so its token has not seen this version.
         if !matches!(reading, Reading::Renewing(_)) {
             self.read_versions.insert(fence.lock.to_owned(), version);
         }
@@ -245,8 +256,10 @@ impl Fencing {
     /// Records that the value of `version` has expired, which creates the next version. Its readers have missed
     /// no write.
     pub fn note_expiry(&mut self, version: u64) {
-        for read_version in self.read_versions.values_mut().filter(|read_version| **read_version == version) {
-            *read_version += 1;
+        for read_version in self.read_versions.values_mut() {
+            if *read_version == version {
+                *read_version += 1;
+            }
         }
     }
 
@@ -263,7 +276,7 @@ impl Fencing {
         self.compare(fence)?;
         self.set_current(fence);
         if let Reading::Reserving(micros) | Reading::Renewing(micros) = reading {
-            self.reserved_until = (micros != 0).then(|| now.saturating_add(micros));
+            self.reserved_until = if micros == 0 { None } else { Some(now.saturating_add(micros)) };
         }
         Ok(())
     }
@@ -278,23 +291,33 @@ impl Fencing {
     fn admit_token(&mut self, conditions: &Conditions<'_>, version: u64) -> Result<(), FencingToken> {
         let Some(fence) = conditions.fence else { return Ok(()) };
         self.compare(fence)?;
-        if !self.has_stale_mark(fence) && !self.has_outdated_read(fence, version) {
+        let is_stale = self.has_stale_mark(fence) || self.has_outdated_read(fence, version);
+        if !is_stale {
             self.set_current(fence);
             return Ok(());
         }
-        let Some(token) = conditions.mark_if_stale() else { return Ok(()) };
-        if token > fence.token {
-            self.set_current(LockToken { token, ..fence });
+        let Some(raised) = conditions.mark_if_stale() else {
+            // A check or a write with an expected version passes. The token stays stale until it reads or
+            // its write is applied.
+            return Ok(());
+        };
+        // Raise the mark, so that a delayed copy of this write is refused too. At `u64::MAX` it cannot rise,
+        // and the token must stay stale instead.
+        if raised > fence.token {
+            self.set_current(LockToken { token: raised, ..fence });
         }
         // The refused token could no longer end a reservation of its own.
         self.reserved_until = None;
-        Err(token)
+        Err(raised)
     }
 
     fn compare(&self, fence: LockToken<'_>) -> Result<(), FencingToken> {
         let comparable = self.marks.iter().filter(|mark| is_comparable(fence.lock, mark));
         let largest = comparable.map(|mark| mark.token).max();
-        largest.filter(|largest| *largest > fence.token).map_or(Ok(()), Err)
+        match largest {
+            Some(mark) if mark > fence.token => Err(mark),
+            _ => Ok(()),
+        }
     }
 
     fn is_mark(&self, fence: LockToken<'_>) -> bool {
@@ -310,14 +333,21 @@ impl Fencing {
             && self.read_version(fence.lock).is_some_and(|read_version| read_version != version)
     }
 
+    /// Makes the token its lock's mark, which is then not stale.
     fn set_current(&mut self, fence: LockToken<'_>) {
+        // A new token must not inherit the version that its predecessor has read.
         if !self.is_mark(fence) {
             self.read_versions.remove(fence.lock);
         }
         let LockToken { lock, token } = fence;
         match self.position(lock) {
-            Ok(at) => (self.marks[at].token, self.marks[at].stale) = (token, false),
-            Err(at) => self.marks.insert(at, HighWaterMark { lock: lock.to_owned(), token, stale: false }),
+            Ok(index) => {
+                self.marks[index].token = token;
+                self.marks[index].stale = false;
+            }
+            Err(index) => {
+                self.marks.insert(index, HighWaterMark { lock: lock.to_owned(), token, stale: false });
+            }
         }
     }
 

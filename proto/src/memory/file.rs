@@ -141,6 +141,7 @@ impl FileUpdate {
             (Step::Read | Step::SyncFile | Step::Compare | Step::Rename, Event::Conflict) => self.repeat(),
             (Step::Rename, Event::Ready) => self.sync_before(Outcome::Applied),
             (Step::SyncDirectory, Event::Ready) => Step::Discard,
+            // The rename has taken effect, so `Failed` would wrongly promise an unchanged file.
             (Step::SyncDirectory, _) if self.resume == Step::Done(Outcome::Applied) => {
                 self.discard_before(Step::Done(Outcome::NotSynced))
             }

@@ -105,13 +105,14 @@ impl<V> Guarded<V> {
 
     /// Sets the deadline of the current value, if there is one.
     pub fn set_deadline(&mut self, deadline: Option<i64>) {
-        self.deadline = deadline.filter(|_| self.value.is_some());
+        self.deadline = if self.value.is_some() { deadline } else { None };
     }
 
     /// Removes the value if its deadline has passed, which increments the version. Every access does this first,
     /// even a read without a token: a version that was reported must never name another state.
     pub fn expire(&mut self, now: i64) {
-        if self.deadline.take_if(|deadline| *deadline <= now).is_some() {
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.deadline = None;
             self.value = None;
             self.fencing.note_expiry(self.version);
             self.version += 1;
@@ -121,6 +122,7 @@ impl<V> Guarded<V> {
     /// Whether the key is at `version`, and an expiry has created that version.
     #[doc(hidden)]
     pub fn is_expiry(&self, version: u64) -> bool {
+        // Only a write or an expiry creates a version, and every write records its operation ID.
         version == self.version && version != self.applied.latest_version()
     }
 }
@@ -183,11 +185,10 @@ impl<V: Clone> Guarded<V> {
             Ok(Commit { versions, .. }) => Written::Applied { version: versions[0] },
             Err((_, Refusal::Fenced(seen))) => Written::Fenced { seen },
             // The write does not yield, so the refusal is a conflict.
-            Err(_) => {
-                let version = self.version;
-                let missing = Written::Missing { version };
-                self.value.clone().map_or(missing, |value| Written::Conflict { value, version })
-            }
+            Err(_) => match self.value.clone() {
+                Some(value) => Written::Conflict { value, version: self.version },
+                None => Written::Missing { version: self.version },
+            },
         }
     }
 
@@ -211,14 +212,15 @@ impl<V: Clone> Guarded<V> {
     pub const fn seen(&self) -> Option<FencingToken> {
         // Iterators are not available in a `const fn`.
         let mut marks = self.fencing.marks();
-        let mut seen = None::<FencingToken>;
+        let mut largest: Option<FencingToken> = None;
         while let [mark, rest @ ..] = marks {
-            if !matches!(seen, Some(seen) if seen.get() > mark.token.get()) {
-                seen = Some(mark.token);
-            }
+            largest = match largest {
+                Some(token) if token.get() > mark.token.get() => Some(token),
+                _ => Some(mark.token),
+            };
             marks = rest;
         }
-        seen
+        largest
     }
 
     /// Forgets the largest token seen, for a store that moves to another lock service.
@@ -247,8 +249,10 @@ pub fn fetch<V: Clone>(
     {
         return Read::Fenced { seen };
     }
-    let version = key.version;
-    key.value.clone().map_or(Read::Missing { version }, |value| Read::Value { value, version })
+    match key.value.clone() {
+        Some(value) => Read::Value { value, version: key.version },
+        None => Read::Missing { version: key.version },
+    }
 }
 
 /// What a [`Put`] does to its key.
@@ -300,14 +304,18 @@ pub fn commit<V>(
     operation_id: Operation,
     now: i64,
 ) -> Result<Commit, (usize, Refusal)> {
-    puts.iter_mut().for_each(|put| put.key.expire(now));
+    for put in &mut puts {
+        put.key.expire(now);
+    }
     let recorded = |put: &Put<'_, V>| put.key.applied.version(operation_id);
     if puts.iter().any(|put| recorded(put).is_some()) {
         let versions = puts.iter().map(|put| recorded(put).unwrap_or(0)).collect();
         return Ok(Commit { versions, replayed: true });
     }
-    fencing::admit(&mut puts.iter_mut().map(Put::participant).collect::<Vec<_>>(), now)?;
-    Ok(Commit { versions: puts.into_iter().map(|put| put.apply(operation_id)).collect(), replayed: false })
+    let mut participants: Vec<_> = puts.iter_mut().map(Put::participant).collect();
+    fencing::admit(&mut participants, now)?;
+    let versions = puts.into_iter().map(|put| put.apply(operation_id)).collect();
+    Ok(Commit { versions, replayed: false })
 }
 
 impl<V> Put<'_, V> {
@@ -318,6 +326,7 @@ impl<V> Put<'_, V> {
         Participant { fencing: &mut self.key.fencing, version: self.key.version, conditions }
     }
 
+    /// Returns the version that the edit has created, or 0 if it creates none.
     fn apply(self, operation_id: Operation) -> u64 {
         let key = self.key;
         key.value = match self.edit {

@@ -65,6 +65,10 @@ impl Request {
     /// Otherwise a series of locked updates would keep the key reserved. It happens only once, and extends no
     /// priority, because the lock holder may be waiting for another of the keys.
     pub fn takes_early(&mut self, obstacle: Obstacle) -> bool {
-        obstacle == Obstacle::Reservation && std::mem::take(&mut self.may_take_early)
+        let takes_early = obstacle == Obstacle::Reservation && self.may_take_early;
+        if takes_early {
+            self.may_take_early = false;
+        }
+        takes_early
     }
 }

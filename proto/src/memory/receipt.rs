@@ -29,12 +29,10 @@ pub enum Status {
 /// any version. Its outcome is read only after an import, which brings receipts but no operation IDs.
 pub fn status(receipt: &[u8], attempt: &Attempt) -> Status {
     if receipt.starts_with(OUTCOME_PREFIX) {
-        Status::Decided
-    } else if receipt.as_chunks().0.contains(attempt) {
-        Status::Cancelled
-    } else {
-        Status::Open
+        return Status::Decided;
     }
+    let (cancelled_attempts, _) = receipt.as_chunks();
+    if cancelled_attempts.contains(attempt) { Status::Cancelled } else { Status::Open }
 }
 
 /// Like [`status`], for a receipt that may be missing. Up to release 0.6.0, an applied write left an empty one.

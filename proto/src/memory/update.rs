@@ -283,12 +283,15 @@ impl Update {
     /// Advances by the result of the current step. An event that does not fit the step counts as
     /// [`Event::Failed`].
     pub fn handle(&mut self, event: Event) {
+        // The limit on resends applies to each request, so a reply resets the count.
         if matches!(event, Event::Version(_) | Event::Fenced(_) | Event::Reserved | Event::Acquired(_)) {
             self.resent = 0;
         }
+        // Only the acquisition that the queue has asked for is optional, and not a later one.
         let is_lock_optional = std::mem::take(&mut self.is_lock_optional);
         self.step = match (self.step, event) {
             (Step::Done(_), _) => return,
+            // These two pauses can follow a release, and `resume` is then the pause itself.
             (Step::Pause { reason: Retry::Lease, .. }, Event::Ready) => Step::Acquire,
             (Step::Pause { reason: Retry::Conflict, .. }, Event::Ready) => Step::Read,
             (Step::Pause { .. }, Event::Ready) | (Step::Release, _) => self.resume,
@@ -308,6 +311,8 @@ impl Update {
             (Step::Read | Step::Write { .. }, Event::Applied(version)) => self.end(Outcome::Applied(version)),
             (Step::Read | Step::Write { .. }, Event::Fenced(seen)) => {
                 self.seen = Some(seen);
+                // An earlier copy of a write in doubt may have been applied, and its operation ID forgotten.
+                // The key's version shows whether that is possible.
                 if self.in_doubt { Step::Verify } else { self.lease_lost() }
             }
             (Step::Write { .. } | Step::Verify, Event::Version(version)) => self.refused(version),
@@ -349,9 +354,12 @@ impl Update {
     fn acquired(&mut self, token: Option<FencingToken>) -> Step {
         self.held = true;
         self.consecutive_conflicts = 0;
-        match self.seen.take().zip(token) {
+        let seen = self.seen.take();
+        match (seen, token) {
             // The holder of `seen` preceded this lease, so a healthy lock issues a larger token.
-            Some((seen, offered)) if offered < seen => self.end(Outcome::TokensBehind { seen, offered }),
+            (Some(seen), Some(offered)) if offered < seen => {
+                self.end(Outcome::TokensBehind { seen, offered })
+            }
             _ if self.has_lost_all_leases() => self.end(Outcome::LeaseLost),
             _ => Step::Read,
         }
@@ -366,6 +374,7 @@ impl Update {
         }
         self.in_doubt = false;
         self.expired = false;
+        // A verification follows a refused token, so this is a lost lease and not a conflict.
         if self.step == Step::Verify {
             return self.lease_lost();
         }
@@ -386,7 +395,8 @@ impl Update {
     }
 
     fn has_lost_all_leases(&self) -> bool {
-        self.leases_lost >= self.bounds.attempts.saturating_add(self.inherited_lease.into())
+        let allowed = self.bounds.attempts.saturating_add(u32::from(self.inherited_lease));
+        self.leases_lost >= allowed
     }
 
     fn lease_lost(&mut self) -> Step {
@@ -427,6 +437,10 @@ impl Update {
     fn release_before(&mut self, next: Step) -> Step {
         self.resume = next;
         self.is_fallback = false;
-        if std::mem::take(&mut self.held) { Step::Release } else { next }
+        if !self.held {
+            return next;
+        }
+        self.held = false;
+        Step::Release
     }
 }

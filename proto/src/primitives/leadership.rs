@@ -78,6 +78,7 @@ impl Candidacy {
         }
         self.phase = match (self.phase, input) {
             (Phase::Following, Input::Granted { valid: true }) if self.wants_to_lead => Phase::Leading,
+            // An expired or unwanted lease starts no term (R25).
             (Phase::Following, Input::Granted { .. }) => Phase::Releasing,
             (Phase::Leading, Input::Lost | Input::Resign) => Phase::Stopping,
             (Phase::Stopping, Input::WorkEnded) => Phase::Releasing,
@@ -139,7 +140,11 @@ impl Observer {
             Reading::Leader { .. } | Reading::Failed if now < self.until => return None,
             _ => Change::NoLeader,
         };
-        (self.reported.replace(change) != Some(change)).then_some(change)
+        if self.reported == Some(change) {
+            return None;
+        }
+        self.reported = Some(change);
+        Some(change)
     }
 }
 

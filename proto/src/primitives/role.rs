@@ -18,13 +18,14 @@ pub enum Role {
 impl Role {
     /// The owner value with this role.
     pub const fn record(self, owner: Owner) -> Owner {
-        let (field, value): (u128, u128) = match self {
+        let (mask, value): (u128, u128) = match self {
             Self::Reader => (0xffff, 0x7264),
             // Use only 10 bits: a leader's owner value authenticates its lease ID, and must keep 84
             // random bits.
             Self::Leader => (0x3ff, 0x164),
         };
-        Owner::from_bits(owner.to_bits() & !(field << ROLE_SHIFT) | value << ROLE_SHIFT)
+        let other_bits = owner.to_bits() & !(mask << ROLE_SHIFT);
+        Owner::from_bits(other_bits | (value << ROLE_SHIFT))
     }
 
     /// Whether the owner value has this role.

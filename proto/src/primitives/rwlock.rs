@@ -39,7 +39,9 @@ pub fn reader_name(lock: &str, index: u32) -> String {
 /// The read-write lock and the index of a slot's lock.
 pub fn parse_reader(slot: &str) -> Option<(&str, u32)> {
     let (lock, _) = slot.rsplit_once(READER_INFIX)?;
-    (0..MAX_READERS).find(|index| reader_name(lock, *index) == slot).map(|index| (lock, index))
+    // Compare whole names, because parsing the number would also accept `01` and `+1`.
+    let index = (0..MAX_READERS).find(|index| reader_name(lock, *index) == slot)?;
+    Some((lock, index))
 }
 
 /// What a client asks for.
@@ -131,6 +133,7 @@ impl Entry {
     pub fn advance(&mut self, input: Input, valid: Valid) {
         self.step = match (self.step, input) {
             (Step::Grant | Step::Abandon, _) => self.step,
+            // This step ends with the gate's release, so the gate need not be valid any more.
             (Step::ConfirmGate, Input::Done) if valid.slot => Step::Grant,
             (Step::ConfirmGate, _) => Step::Abandon,
             // Give up if the gate was lost, because a writer may have cleared a slot before this

@@ -38,12 +38,17 @@ impl Size {
 
     /// Records this size in an owner value, which every back end stores with the lock.
     pub const fn record(self, owner: Owner) -> Owner {
-        Owner::from_bits(owner.to_bits() & !SIZE_BITS | (self.0 - 1) as u128)
+        let other_bits = owner.to_bits() & !SIZE_BITS;
+        Owner::from_bits(other_bits | (self.0 - 1) as u128)
     }
 
     /// The size that the holder of a permit or of the queue has recorded.
     pub fn recorded(owner: Owner) -> Option<Self> {
-        (owner != Owner::CONFLICT).then(|| Self((owner.to_bits() & SIZE_BITS) as u32 + 1))
+        // A conflict value is written by a rejoin, and not by a holder.
+        if owner == Owner::CONFLICT {
+            return None;
+        }
+        Some(Self((owner.to_bits() & SIZE_BITS) as u32 + 1))
     }
 }
 
@@ -64,8 +69,10 @@ pub fn channel_name(semaphore: &str) -> String {
 
 /// The semaphore and the index of a permit's lock.
 pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
-    let (rest, index) = lock.split_at(lock.trim_end_matches(|char: char| char.is_ascii_digit()).len());
-    Some((rest.strip_suffix(PERMIT_INFIX)?, index.parse().ok().filter(|index| *index < Size::MAX)?))
+    let prefix = lock.trim_end_matches(|char: char| char.is_ascii_digit());
+    let semaphore = prefix.strip_suffix(PERMIT_INFIX)?;
+    let index: u32 = lock[prefix.len()..].parse().ok()?;
+    (index < Size::MAX).then_some((semaphore, index))
 }
 
 /// One lock at one node.
@@ -117,8 +124,12 @@ impl Survey {
 
     /// Whether the remaining nodes need not be waited for.
     pub fn is_decided(&self) -> bool {
-        let blocked = |index| self.quorum.is_blocked_by(self.nodes.len() - self.free_at(index));
-        self.has_quorum() && (self.free().next().is_some() || (0..self.size.0).all(blocked))
+        if !self.has_quorum() {
+            return false;
+        }
+        let has_free_permit = self.free().next().is_some();
+        let cannot_be_free = |index| self.quorum.is_blocked_by(self.nodes.len() - self.free_at(index));
+        has_free_permit || (0..self.size.0).all(cannot_be_free)
     }
 
     /// What to do. `queued` says that this client holds the queue.
@@ -126,25 +137,27 @@ impl Survey {
     /// `random` in 0..1 chooses among the free permits. Pass 0 at first, so that clients with different sizes
     /// notice each other at the lowest permits. Pass a random number after losing a permit to another client.
     pub fn advice(&self, queued: bool, random: f64) -> Advice {
-        if let Some(size) = (0..=self.size.0).find_map(|index| self.other_size(index)) {
+        let queue_index = self.size.0;
+        if let Some(size) = (0..=queue_index).find_map(|index| self.other_size(index)) {
             return Advice::Mismatch(size);
         }
         let free: Vec<_> = self.free().collect();
-        let choice = ((free.len() as f64 * random) as usize).min(free.len().saturating_sub(1));
-        match free.get(choice) {
-            None => Advice::Full,
-            Some(&index) if queued || self.quorum.is_reached_by(self.free_at(self.size.0)) => {
-                Advice::Take(index)
-            }
-            Some(&index) => Advice::Yield(index),
+        if free.is_empty() {
+            return Advice::Full;
         }
+        let choice = (free.len() as f64 * random) as usize;
+        let permit = free[choice.min(free.len() - 1)];
+        let is_queue_free = self.quorum.is_reached_by(self.free_at(queue_index));
+        if queued || is_queue_free { Advice::Take(permit) } else { Advice::Yield(permit) }
     }
 
     /// The free permits that the first waiter, which takes `own`, may offer to the next waiters of its
     /// process. A quarter stays for other processes.
     pub fn spare(&self, own: u32) -> impl Iterator<Item = u32> {
         let free = self.free().count();
-        self.free().filter(move |index| *index != own).take(free.saturating_sub(1 + free.div_ceil(4)))
+        let for_other_processes = free.div_ceil(4);
+        let spare = free.saturating_sub(1 + for_other_processes);
+        self.free().filter(move |index| *index != own).take(spare)
     }
 
     fn lock_states(&self, index: u32) -> impl Iterator<Item = Sighting> {
@@ -167,7 +180,7 @@ impl Survey {
             _ => None,
         });
         let others: Vec<_> = others.collect();
-        others.first().copied().filter(|_| self.quorum.is_reached_by(others.len()))
+        if self.quorum.is_reached_by(others.len()) { others.first().copied() } else { None }
     }
 }
 

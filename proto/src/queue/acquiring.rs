@@ -73,9 +73,13 @@ impl EnterPhase {
         };
         let mut keep_alive = KeepAlive { sent_at: self.sent_at, granted };
         keep_alive.confirm(config, now, self.sent_at);
+        if self.cancelled {
+            return fail(config, AcquireFailure::GivenUp, out);
+        }
+        if first {
+            return first_in_queue(config, now, token, keep_alive, out);
+        }
         match config.wait {
-            _ if self.cancelled => fail(config, AcquireFailure::GivenUp, out),
-            _ if first => first_in_queue(config, now, token, keep_alive, out),
             WaitMode::OnlyIfFree => fail(config, AcquireFailure::Contended, out),
             // The margin uses up the whole TTL, so no keep-alive could make the lease valid.
             WaitMode::Queue if keep_alive.validity(config).is_zero() => {
@@ -127,24 +131,21 @@ impl WaitPhase {
                 self.unavailable = true;
                 self.await_at = Some(now + config.retry.delay(0, 1.0));
             }
-            Input::Renewed { asked: sent_at, answer: Ok(()) } if self.renewal_sent_at == Some(sent_at) => {
-                self.renewal_sent_at = None;
-                self.unavailable = false;
-                self.keep_alive.confirm(config, now, sent_at);
-                self.renew_at = renew_at(config, self.keep_alive);
-            }
-            Input::Renewed { asked: sent_at, answer: Err(Fault::Failed) }
-                if self.renewal_sent_at == Some(sent_at) =>
-            {
-                self.renewal_sent_at = None;
-                self.unavailable = true;
-                self.renew_at = Some(now + self.keep_alive.retry_delay(config));
-            }
             Input::Turn(Err(Fault::Gone)) => return fail(config, AcquireFailure::PlaceLost, out),
-            Input::Renewed { asked: sent_at, answer: Err(Fault::Gone) }
-                if self.renewal_sent_at == Some(sent_at) =>
-            {
-                return fail(config, AcquireFailure::PlaceLost, out);
+            Input::Renewed { asked: sent_at, answer: reply } if self.renewal_sent_at == Some(sent_at) => {
+                self.renewal_sent_at = None;
+                match reply {
+                    Ok(()) => {
+                        self.unavailable = false;
+                        self.keep_alive.confirm(config, now, sent_at);
+                        self.renew_at = renew_at(config, self.keep_alive);
+                    }
+                    Err(Fault::Failed) => {
+                        self.unavailable = true;
+                        self.renew_at = Some(now + self.keep_alive.retry_delay(config));
+                    }
+                    Err(Fault::Gone) => return fail(config, AcquireFailure::PlaceLost, out),
+                }
             }
             _ => {}
         }
@@ -261,9 +262,10 @@ fn failure(fault: Fault) -> AcquireFailure {
 
 fn renew_at(config: &Config, keep_alive: KeepAlive) -> Option<Timestamp> {
     match config.liveness {
-        // The minimum prevents a busy loop if the validity is very short.
         Liveness::Lease => {
-            Some(keep_alive.sent_at + (keep_alive.validity(config) / 3).max(Duration::from_millis(1)))
+            // The minimum prevents a busy loop if the validity is very short.
+            let interval = (keep_alive.validity(config) / 3).max(Duration::from_millis(1));
+            Some(keep_alive.sent_at + interval)
         }
         Liveness::Session => None,
     }

@@ -63,7 +63,10 @@ impl fmt::Display for Event {
         match self {
             Self::Acquired { token, valid_until, cap } => {
                 write!(f, "acquired token {token} until {valid_until}")?;
-                cap.map_or(Ok(()), |cap| write!(f, ", {cap} at most"))
+                if let Some(cap) = cap {
+                    write!(f, ", {cap} at most")?;
+                }
+                Ok(())
             }
             Self::Failed(failure) => write!(f, "failed: {failure}"),
             Self::Extended { asked, valid_until } => write!(f, "extended {asked} until {valid_until}"),

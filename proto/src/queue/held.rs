@@ -80,6 +80,7 @@ impl HeldPhase {
         input: Input,
         out: &mut Vec<Output>,
     ) -> NextPhase {
+        let is_expired = now >= self.valid_until;
         match input {
             Input::Release if !self.left_to_expire => return self.release(config, now, out),
             Input::Keep => {
@@ -89,13 +90,10 @@ impl HeldPhase {
                 self.watch_at = None;
                 self.left_to_expire = true;
             }
-            _ => {}
-        }
-        let is_expired = now >= self.valid_until;
-        match input {
             Input::Extend { ttl } if !is_expired && ttl > self.keep_alive.granted => {
                 out.push(Output::Event(Event::TooLong { granted: self.keep_alive.granted }));
             }
+            // Record the call even if the lease has expired, so that `lose` answers it.
             Input::Extend { .. } => self.extend_requested_at = Some(now),
             _ => {}
         }
@@ -104,8 +102,8 @@ impl HeldPhase {
         // Loss is decided before anything else: an extension must not begin, or succeed, after the
         // end of validity.
         if is_expired && !revived {
-            let capped = self.cap.is_some_and(|cap| self.valid_until >= cap);
-            let reason = if capped { LostReason::MaxHold } else { LostReason::Expired };
+            let has_reached_max_hold = self.cap.is_some_and(|cap| self.valid_until >= cap);
+            let reason = if has_reached_max_hold { LostReason::MaxHold } else { LostReason::Expired };
             return self.lose(config, now, reason, out);
         }
         match input {
@@ -134,14 +132,16 @@ impl HeldPhase {
 
     /// Reports a failed keep-alive, and schedules an early retry.
     fn not_renewed(&mut self, config: &Config, now: Timestamp, sent_at: Timestamp, out: &mut Vec<Output>) {
-        self.renew_at = config.extend.map(|_| now + self.keep_alive.retry_delay(config));
+        let is_automatic = config.extend.is_some();
+        self.renew_at = if is_automatic { Some(now + self.keep_alive.retry_delay(config)) } else { None };
         self.settle_extend_request(sent_at);
         out.push(Output::Event(Event::NotExtended { asked: sent_at, reason: ExtendFailure::Unavailable }));
     }
 
     fn settle_extend_request(&mut self, sent_at: Timestamp) {
-        self.extend_requested_at =
-            self.extend_requested_at.filter(|extend_requested_at| *extend_requested_at > sent_at);
+        if self.extend_requested_at.is_some_and(|requested_at| requested_at <= sent_at) {
+            self.extend_requested_at = None;
+        }
     }
 
     fn wake(mut self, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
@@ -159,7 +159,7 @@ impl HeldPhase {
     }
 
     pub(super) fn next_wake(&self) -> Timestamp {
-        let renew_at = self.renew_at.filter(|_| self.renewal_sent_at.is_none());
+        let renew_at = if self.renewal_sent_at.is_none() { self.renew_at } else { None };
         [renew_at, self.watch_at].into_iter().flatten().fold(self.valid_until, Timestamp::min)
     }
 
@@ -191,7 +191,10 @@ impl HeldPhase {
         let Some(mut leaving) = LeavePhase::begin(config, true, expires_at, out) else {
             return NextPhase::Done;
         };
-        leaving.valid_until = Some(self.valid_until).filter(|deadline| now < *deadline);
+        // If the lease expires during its removal, a missing entry is no evidence of a loss (R31).
+        if now < self.valid_until {
+            leaving.valid_until = Some(self.valid_until);
+        }
         NextPhase::Leaving(leaving)
     }
 }

@@ -87,9 +87,12 @@ impl LeavePhase {
 
     /// Reports the outcome, at most once.
     fn report(&mut self, now: Timestamp, outcome: ReleaseOutcome, out: &mut Vec<Output>) {
-        if core::mem::take(&mut self.report) {
-            out.push(Output::Event(Event::Released(outcome.reported_at(now, self.valid_until.take()))));
+        if !self.report {
+            return;
         }
+        self.report = false;
+        let valid_until = self.valid_until.take();
+        out.push(Output::Event(Event::Released(outcome.reported_at(now, valid_until))));
     }
 
     /// Whether to stop retrying, because the entry expires by itself and enough removals have failed.
@@ -97,7 +100,8 @@ impl LeavePhase {
         if mutated!(config.mutants, QueueLeaveOnce) {
             return true;
         }
-        let ended = self.expires_at.is_none_or(|expires_at| now >= expires_at);
-        config.liveness == Liveness::Lease && ended && self.failures >= config.leave_rounds
+        let expires_by_itself = config.liveness == Liveness::Lease;
+        let awaits_expiry = self.expires_at.is_some_and(|expires_at| now < expires_at);
+        expires_by_itself && !awaits_expiry && self.failures >= config.leave_rounds
     }
 }

@@ -44,8 +44,8 @@ impl Config {
     /// The settings for the wait lists.
     pub fn list(&self) -> waitlist::Config {
         // If attempts are limited, they follow the backoff and replace most polls.
-        let max = self.backoff.max.saturating_mul(if self.max_attempts.is_some() { 4 } else { 1 });
-        let backoff = Backoff { max, ..self.backoff };
+        let factor = if self.max_attempts.is_some() { 4 } else { 1 };
+        let backoff = Backoff { max: self.backoff.max.saturating_mul(factor), ..self.backoff };
         waitlist::Config { quorum: self.quorum, backoff, node_timeout: self.node_timeout }
     }
 }
@@ -185,7 +185,7 @@ pub struct Acquisition<const MAX: usize = MAX_NODES> {
 impl<const MAX: usize> Acquisition<MAX> {
     /// Begins an acquisition. It allocates nothing unless it enters the lists.
     pub fn new(config: &Config, start: Start, now: Timestamp) -> (Self, Output) {
-        let mut new = Self {
+        let mut acquisition = Self {
             phase: Phase::Done,
             wakeup: start.wakeup,
             waiter: None,
@@ -203,30 +203,33 @@ impl<const MAX: usize> Acquisition<MAX> {
             // Wait only briefly for the previous waiter's lease to end. If another process releases or breaks
             // it, this process can learn that only from the nodes.
             let max_wait = (config.list().turn_timeout() / 8).min(config.backoff.max);
-            new.phase = Phase::Following { until: now + max_wait, busy };
+            acquisition.phase = Phase::Following { until: now + max_wait, busy };
         } else {
-            new.enter_or_attempt(config, now, busy, &mut out);
+            acquisition.enter_or_attempt(config, now, busy, &mut out);
         }
-        (new, out)
+        (acquisition, out)
     }
 
     /// Takes one input. `jitter` is a random number in 0..1.
     pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, jitter: f64) -> Output {
         let mut out = Output::default();
-        let is_late = config.deadline.is_some_and(|at| at <= now);
+        let is_late = config.deadline.is_some_and(|deadline| deadline <= now);
         match (self.phase, input) {
             (Phase::Done, _) => {}
             (Phase::Attempting, Input::Failed(failure)) => {
-                match is_late || failure == Failure::Final || self.attempts_left == Some(0) {
-                    true => self.give_up(&mut out),
-                    false => self.on_failure(config, now, failure, jitter, &mut out),
+                if is_late || failure == Failure::Final || self.attempts_left == Some(0) {
+                    self.give_up(&mut out);
+                } else {
+                    self.on_failure(config, now, failure, jitter, &mut out);
                 }
             }
+            // The deadline does not interrupt an attempt, which may still succeed.
             (phase, _) if is_late && phase != Phase::Attempting => self.give_up(&mut out),
             (Phase::Following { busy, .. }, Input::Vacated) => {
                 self.enter_or_attempt(config, now, busy, &mut out)
             }
             (Phase::Following { until, .. }, Input::Wake) if until <= now => {
+                // The previous waiter's lease has not been seen to end, so the lock counts as busy.
                 self.enter_or_attempt(config, now, true, &mut out);
             }
             (Phase::Pausing { until, .. } | Phase::Listed(Some(until)), Input::Wake) if until <= now => {
@@ -238,16 +241,19 @@ impl<const MAX: usize> Acquisition<MAX> {
                 }
             }
         }
+        // Check this after every input, because the releases may have arrived during the failed attempt.
         if let Phase::Pausing { ends_on_release: true, .. } = self.phase
             && config.quorum.is_reached_by(self.released.len())
         {
             self.backoff_exponent = 0;
             // After a split vote, delay the attempt at random, because a release wakes one waiter in every
             // process at the same moment.
-            let until = now + (MILLISECOND * (1 << (self.split_votes / 2))).mul_f64(jitter);
-            match self.split_votes {
-                0 => self.attempt(&mut out),
-                _ => self.phase = Phase::Pausing { until, ends_on_release: false },
+            let max_delay = MILLISECOND * (1 << (self.split_votes / 2));
+            let delay = max_delay.mul_f64(jitter);
+            if self.split_votes == 0 {
+                self.attempt(&mut out);
+            } else {
+                self.phase = Phase::Pausing { until: now + delay, ends_on_release: false };
             }
         }
         out
@@ -260,10 +266,8 @@ impl<const MAX: usize> Acquisition<MAX> {
             Phase::Following { until, .. } | Phase::Pausing { until, .. } => Some(until),
             Phase::Listed(until) => until,
         };
-        [phase_timer, self.waiter.as_ref().and_then(Waiter::poll_timeout), config.deadline]
-            .into_iter()
-            .flatten()
-            .min()
+        let waiter_timer = self.waiter.as_ref().and_then(Waiter::poll_timeout);
+        [phase_timer, waiter_timer, config.deadline].into_iter().flatten().min()
     }
 
     /// The entry in the wait lists, if there is one.
@@ -274,8 +278,11 @@ impl<const MAX: usize> Acquisition<MAX> {
     /// The nodes whose lists to leave when the acquisition ends, also by cancellation. A winner must also
     /// leave the nodes that did not grant the lock.
     pub fn to_leave(&self, config: &Config, won: bool) -> NodeSet {
-        let nodes = |waiter: &Waiter<MAX>| if won { waiter.overtaken() } else { config.quorum.all() };
-        self.waiter.as_ref().map(nodes).unwrap_or_default()
+        match &self.waiter {
+            None => NodeSet::EMPTY,
+            Some(waiter) if won => waiter.overtaken(),
+            Some(_) => config.quorum.all(),
+        }
     }
 
     /// Enters the wait lists if the lock is busy, and otherwise makes the first attempt.
@@ -317,23 +324,33 @@ impl<const MAX: usize> Acquisition<MAX> {
         out: &mut Output,
     ) {
         let contended = matches!(failure, Failure::Contended { .. });
-        if self.waiter.is_some() || (contended && self.wakeup == Wakeup::Turn) {
-            self.phase = Phase::Listed(config.max_attempts.map(|_| now + self.back_off(config, jitter)));
-            return match self.waiter {
-                Some(_) => {
-                    self.advance_waiter(config, now, waitlist::Input::Failed { contended }, jitter, out)
-                }
-                None => self.enter(config, now, out),
-            };
+        let is_listed = self.waiter.is_some();
+        if is_listed || (contended && self.wakeup == Wakeup::Turn) {
+            let mut next_attempt = None;
+            if config.max_attempts.is_some() {
+                let pause = self.back_off(config, jitter);
+                next_attempt = Some(now + pause);
+            }
+            self.phase = Phase::Listed(next_attempt);
+            if is_listed {
+                self.advance_waiter(config, now, waitlist::Input::Failed { contended }, jitter, out);
+            } else {
+                self.enter(config, now, out);
+            }
+            return;
         }
         let ends_on_release = contended && self.wakeup == Wakeup::Release;
         // With a subscription, polls are needed only for unpublished releases, so use the longest pause.
-        let mut pause = match ends_on_release && self.is_subscribed(config) {
-            true => config.backoff.delay(u32::MAX, jitter),
-            false => self.back_off(config, jitter),
+        let mut pause = if ends_on_release && self.is_subscribed(config) {
+            config.backoff.delay(u32::MAX, jitter)
+        } else {
+            self.back_off(config, jitter)
         };
         if let Failure::Contended { free_in, split } = failure {
-            pause = free_in.map_or(pause, |free_in| pause.min(free_in.saturating_add(MILLISECOND)));
+            // No release is published for keys that expire, so wake up just after their expiry.
+            if let Some(free_in) = free_in {
+                pause = pause.min(free_in.saturating_add(MILLISECOND));
+            }
             self.split_votes = (self.split_votes + u8::from(split)).min(16);
         }
         if ends_on_release {
@@ -365,15 +382,17 @@ impl<const MAX: usize> Acquisition<MAX> {
         now: Timestamp,
         input: Input,
     ) -> Option<waitlist::Input> {
+        let was_subscribed = self.is_subscribed(config);
         // A release can be missed while there is no subscription. An extra attempt makes up for that, unless
         // attempts are limited.
-        let was_subscribed = self.is_subscribed(config);
-        let closes_gaps = config.max_attempts.is_none();
+        let has_unlimited_attempts = config.max_attempts.is_none();
         match input {
             Input::Subscribed(node) => {
                 self.subscribe_sent.insert(node);
                 self.subscribed.insert(node);
-                if closes_gaps && !was_subscribed && self.is_subscribed(config) && self.waiter.is_none() {
+                let gained_subscription = !was_subscribed && self.is_subscribed(config);
+                if has_unlimited_attempts && gained_subscription && self.waiter.is_none() {
+                    // Assume that a release was missed, so that `handle` ends the pause.
                     self.released = config.quorum.all();
                 }
                 None
@@ -381,26 +400,29 @@ impl<const MAX: usize> Acquisition<MAX> {
             Input::Disconnected(node) => {
                 self.subscribe_sent.remove(node);
                 self.subscribed.remove(node);
-                let lost_subscription = closes_gaps && was_subscribed && !self.is_subscribed(config);
-                if lost_subscription && let Phase::Pausing { until, .. } = &mut self.phase {
+                let lost_subscription = was_subscribed && !self.is_subscribed(config);
+                if has_unlimited_attempts
+                    && lost_subscription
+                    && let Phase::Pausing { until, .. } = &mut self.phase
+                {
                     *until = (*until).min(now + config.list().turn_timeout());
                 }
                 Some(waitlist::Input::Disconnected)
             }
             Input::Released(node) => {
                 self.released.insert(node);
-                let is_free = self.waiter.is_some() && config.quorum.is_reached_by(self.released.len());
-                is_free.then(|| {
-                    self.released = NodeSet::EMPTY;
-                    waitlist::Input::Released
-                })
+                if self.waiter.is_none() || !config.quorum.is_reached_by(self.released.len()) {
+                    return None;
+                }
+                self.released = NodeSet::EMPTY;
+                Some(waitlist::Input::Released)
             }
             Input::Reply(node, reply) => Some(waitlist::Input::Reply(node, reply)),
             Input::Notice(node, notice) => Some(waitlist::Input::Notice(node, notice)),
             Input::Wake => Some(waitlist::Input::Wake),
-            // Ignore this input if attempts are limited: an attempt that overtook the release would
-            // be wasted.
-            Input::Vacated => config.max_attempts.is_none().then_some(waitlist::Input::Vacated),
+            Input::Vacated if has_unlimited_attempts => Some(waitlist::Input::Vacated),
+            // An attempt that overtook the release would waste one of the limited attempts.
+            Input::Vacated => None,
             Input::Failed(_) => None,
         }
     }
@@ -419,7 +441,8 @@ impl<const MAX: usize> Acquisition<MAX> {
         jitter: f64,
         out: &mut Output,
     ) {
-        let (Some(waiter), mut requests) = (&mut self.waiter, Vec::new()) else { return };
+        let Some(waiter) = &mut self.waiter else { return };
+        let mut requests = Vec::new();
         waiter.handle(&config.list(), now, input, jitter, &mut requests);
         // Subscribe only after a reply, so that a failing subscription is retried once per poll.
         if waiter.wants_releases() && matches!(input, waitlist::Input::Reply(_, Reply::Listed(_))) {
@@ -432,7 +455,8 @@ impl<const MAX: usize> Acquisition<MAX> {
         for request in requests {
             match request {
                 waitlist::Output::Enter { to, ticket } => {
-                    (out.enter, out.ticket) = (out.enter.union(to), ticket)
+                    out.enter = out.enter.union(to);
+                    out.ticket = ticket;
                 }
                 waitlist::Output::Attempt => self.attempt(out),
                 waitlist::Output::Unordered => {

@@ -18,7 +18,9 @@ pub struct Backoff {
 impl Backoff {
     /// The delay after attempt number `attempt`, counted from 0. `jitter` is a random number in 0..1.
     pub fn delay(self, attempt: u32, jitter: f64) -> Duration {
-        let half = self.initial.saturating_mul(1 << attempt.min(20)).min(self.max) / 2;
+        let doublings = attempt.min(20);
+        let upper_bound = self.initial.saturating_mul(1 << doublings).min(self.max);
+        let half = upper_bound / 2;
         // `max` and `min`, not `clamp`: they turn a NaN into a number.
         #[allow(clippy::manual_clamp)]
         half.saturating_add(half.mul_f64(jitter.max(0.0).min(1.0)))

@@ -72,9 +72,10 @@ impl Votes {
     /// Decides what follows the call's attempt number `attempt`, counted from 1.
     pub fn judge(self, quorum: Quorum, attempt: u32) -> Shortfall {
         let warming = if attempt <= Self::WARM_UP_ATTEMPTS { self.warming } else { NodeSet::EMPTY };
-        let open = self.taken + warming.len();
+        // These nodes may grant another attempt, once a rival has released its keys or a connection is ready.
+        let may_grant = self.taken + warming.len();
         let skipped = self.silent.without(warming);
-        if open == 0 || !quorum.is_reached_by(self.granted + open) {
+        if may_grant == 0 || !quorum.is_reached_by(self.granted + may_grant) {
             Shortfall::Final
         } else if self.taken == 0 {
             Shortfall::Slow { skipped }
@@ -98,7 +99,9 @@ impl Connections {
     /// `broken` counts the connections that failed during the attempt. `is_connecting` tells whether a slow
     /// step, such as a name lookup, is delaying a new connection.
     pub const fn were_dead(self, attempt: u32, broken: usize, is_connecting: bool) -> bool {
-        attempt == 1 && (self.has_idle && broken > 0 || self.are_open && is_connecting)
+        let broke_after_idling = self.has_idle && broken > 0;
+        let is_reconnecting = self.are_open && is_connecting;
+        attempt == 1 && (broke_after_idling || is_reconnecting)
     }
 }
 
@@ -131,28 +134,35 @@ impl TryOnce {
         self.unchanged = if own == 0 && seen == self.last { self.unchanged + 1 } else { 1 };
         self.last = seen;
         self.reads += 1;
-        let settled = self.unchanged >= Self::STABLE_READS;
-        let possible = max_keys > 0 && quorum.is_reached_by(max_keys + unknown);
-        if quorum.is_reached_by(max_keys) || (settled && possible) {
+
+        // A failed attempt releases its keys, so keys that stay belong to a holder or were abandoned.
+        let is_stable = self.unchanged >= Self::STABLE_READS;
+        let rival_may_have_quorum = max_keys > 0 && quorum.is_reached_by(max_keys + unknown);
+        if quorum.is_reached_by(max_keys) || (is_stable && rival_may_have_quorum) {
             return Next::Held;
         }
-        let open = quorum.is_reached_by(free);
-        if settled && quorum.is_blocked_by(unknown) {
+        if is_stable && quorum.is_blocked_by(unknown) {
             return Next::Blocked;
         }
+        let is_quorum_free = quorum.is_reached_by(free);
         if self.reads >= Self::MAX_READS {
             // If the keys keep changing, report the lock as held: it is passing quickly between holders.
-            return if settled && !open { Next::Blocked } else { Next::Held };
+            return if is_stable && !is_quorum_free { Next::Blocked } else { Next::Held };
         }
-        let pause = ((round_trip * 2).max(Self::MIN_PAUSE_RANGE) * self.reads.min(6)).mul_f64(jitter);
-        if open { Next::Attempt(pause) } else { Next::Read(Self::MIN_PAUSE_RANGE * self.reads.min(6)) }
+
+        let growth = self.reads.min(6);
+        // Attempt after a random pause, so that the rivals do not split the vote again (R13).
+        let pause_range = (round_trip * 2).max(Self::MIN_PAUSE_RANGE) * growth;
+        let random_pause = pause_range.mul_f64(jitter);
+        if is_quorum_free { Next::Attempt(random_pause) } else { Next::Read(Self::MIN_PAUSE_RANGE * growth) }
     }
 }
 
 /// The largest number of keys that one rival has.
 fn max_keys_of_one_owner(seen: &[Sighting]) -> usize {
     let rivals = seen.iter().filter(|sighting| matches!(sighting, Sighting::Other(_)));
-    rivals.map(|rival| seen.iter().filter(|other| *other == rival).count()).max().unwrap_or(0)
+    let keys_of = |rival| seen.iter().filter(|sighting| *sighting == rival).count();
+    rivals.map(keys_of).max().unwrap_or(0)
 }
 
 #[cfg(test)]

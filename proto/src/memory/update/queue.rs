@@ -141,15 +141,13 @@ impl Queue {
     /// Decides whether an entry goes on waiting. `locks` tells whether its update would begin by acquiring
     /// the lock. Such an update gains nothing by leaving while the first entry waits for that lock.
     pub fn wait(&self, ticket: Ticket, locks: bool, now: Timestamp) -> Wait {
-        let is_acquiring = locks && matches!(self.step, Some((Step::Acquire, _)));
-        let until = if is_acquiring { now } else { self.last_progress } + self.limits.stall;
         if self.first() == Some(ticket) {
-            Wait::Turn
-        } else if now < until {
-            Wait::Until(until)
-        } else {
-            Wait::Leave
+            return Wait::Turn;
         }
+        let needs_awaited_lock = locks && matches!(self.step, Some((Step::Acquire, _)));
+        let stall_start = if needs_awaited_lock { now } else { self.last_progress };
+        let until = stall_start + self.limits.stall;
+        if now < until { Wait::Until(until) } else { Wait::Leave }
     }
 
     /// Makes a new `update` that is about to leave begin with the lock, if it may lock and the first entry's
@@ -157,9 +155,10 @@ impl Queue {
     /// Functions that keep the value do not conflict, so a stall that follows one asks for no lock.
     pub fn lock_if_stalled(&self, update: &mut Update, now: Timestamp) {
         let is_computing = matches!(self.step, Some((Step::Compute, _)));
-        let is_stalled =
-            now >= self.last_progress + self.limits.stall && self.last_kept <= self.last_progress;
-        if is_computing && is_stalled && update.step == Step::Read && update.bounds.lock_after.is_some() {
+        let is_stalled = now >= self.last_progress + self.limits.stall;
+        let follows_kept_value = self.last_kept > self.last_progress;
+        let may_lock = update.step == Step::Read && update.bounds.lock_after.is_some();
+        if is_computing && is_stalled && !follows_kept_value && may_lock {
             update.step = Step::Acquire;
             update.is_lock_optional = true;
         }
@@ -173,28 +172,35 @@ impl Queue {
     /// Withdraws a lease that has become too old to pass on, because the next update is not being polled.
     /// Returns whether the driver must release it.
     pub fn expire(&mut self, now: Timestamp) -> bool {
-        !self.can_pass_lease(now) && std::mem::take(&mut self.handover.lease)
+        let is_too_old = self.handover.lease && !self.can_pass_lease(now);
+        if is_too_old {
+            self.handover.lease = false;
+        }
+        is_too_old
     }
 
     /// Starts the first entry's new `update`, and returns what it inherits. The driver discards a value, and
     /// releases a lease, that is not inherited. `accepts_value` is false if the update must read for itself.
     pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
-        let handover = std::mem::take(&mut self.handover);
-        let locks = update.step == Step::Acquire;
-        let lease = handover.lease && locks && self.can_pass_lease(now);
+        let offered = std::mem::take(&mut self.handover);
+        let needs_lock = update.step == Step::Acquire;
+        let inherits_lease = offered.lease && needs_lock && self.can_pass_lease(now);
+        // The value is known to be current only if the entry joined before its request was sent (R28).
         let is_fresh = self.first().is_some_and(|ticket| ticket < self.first_late_ticket);
-        let value = handover.value && accepts_value && is_fresh && lease == locks;
-        if lease {
+        // An update that has yet to acquire the lock reads under its own lease.
+        let must_acquire = needs_lock && !inherits_lease;
+        let inherits_value = offered.value && accepts_value && is_fresh && !must_acquire;
+        if inherits_lease {
             update.step = Step::Read;
             update.held = true;
             update.inherited_lease = true;
         }
-        if value {
+        if inherits_value {
             update.step = Step::Compute;
             update.base_version = self.version;
-            update.unreserved = lease;
+            update.unreserved = inherits_lease;
         }
-        Handover { value, lease }
+        Handover { value: inherits_value, lease: inherits_lease }
     }
 
     /// Notes the step that the first entry is about to perform. Once its outcome is decided, returns what the
@@ -202,13 +208,15 @@ impl Queue {
     ///
     /// `usable` tells whether the driver knows the stored value, and whether the second entry needs the lock.
     pub fn advance(&mut self, update: &mut Update, usable: Handover, now: Timestamp) -> Option<Handover> {
-        match self.step.replace((update.step, now)) {
+        let previous_step = self.step.replace((update.step, now));
+        match previous_step {
             Some((Step::Acquire, _)) if update.held => {
                 self.acquired = now;
                 self.last_progress = now;
                 self.suspended_until = now;
                 self.updates = 0;
             }
+            // An inherited value skips the read that reserves the key, which a slow function needs.
             Some((Step::Compute, begun)) if update.held && now.since(begun) > self.limits.quick => {
                 self.suspended_until = now + self.limits.suspension;
             }
@@ -217,10 +225,12 @@ impl Queue {
         match (update.step, update.resume) {
             (Step::Read, _) if update.held => self.first_late_ticket = self.next,
             (Step::Read, _) => {
-                (self.first_late_ticket, self.updates, self.locking_since) = (self.next, 0, None)
+                self.first_late_ticket = self.next;
+                self.updates = 0;
+                self.locking_since = None;
             }
             (Step::Compute, _) if !update.held => self.locking_since = None,
-            (Step::Acquire, _) => _ = self.locking_since.get_or_insert(now),
+            (Step::Acquire, _) if self.locking_since.is_none() => self.locking_since = Some(now),
             // Skip this when resending a write in doubt, because its first copy may have been applied.
             (Step::Write { .. }, _) if !update.in_doubt => self.first_late_ticket = self.next,
             (Step::Pause { reason: Retry::Conflict, .. }, _) => {
@@ -237,7 +247,10 @@ impl Queue {
 
     fn end(&mut self, update: &mut Update, outcome: Outcome, usable: Handover, now: Timestamp) -> Handover {
         match outcome {
-            Outcome::Applied(version) => (self.version, self.last_progress) = (version, now),
+            Outcome::Applied(version) => {
+                self.version = version;
+                self.last_progress = now;
+            }
             Outcome::Kept(version) => {
                 self.version = version;
                 self.last_kept = now;
@@ -248,11 +261,13 @@ impl Queue {
         if self.updates >= self.limits.updates || self.second().is_none() {
             return Handover::default();
         }
-        let lease = usable.lease && update.step == Step::Release && self.can_pass_lease(now);
-        if lease {
+        let passes_value = usable.value && self.suspended_until <= now;
+        let passes_lease = usable.lease && update.step == Step::Release && self.can_pass_lease(now);
+        if passes_lease {
+            // Skip the release, because the lease now belongs to the queue.
             update.step = Step::Done(outcome);
         }
-        Handover { value: usable.value && self.suspended_until <= now, lease }
+        Handover { value: passes_value, lease: passes_lease }
     }
 
     fn can_pass_lease(&self, now: Timestamp) -> bool {

@@ -33,13 +33,16 @@ pub struct GateWait {
 impl GateWait {
     /// Whether to stay in the queue. A holder without a mark counts as a writer.
     pub fn continues(&mut self, holder: GateHolder) -> bool {
-        self.unchanged = if self.last.replace(holder) == Some(holder) { self.unchanged + 1 } else { 0 };
-        self.unchanged < MAX_UNCHANGED
-            && match holder {
-                GateHolder::Nobody => true,
-                GateHolder::Owner(owner) => Role::Reader.is_recorded_in(owner),
-                GateHolder::Unknown => false,
-            }
+        self.unchanged = if self.last == Some(holder) { self.unchanged + 1 } else { 0 };
+        self.last = Some(holder);
+        if self.unchanged >= MAX_UNCHANGED {
+            return false;
+        }
+        match holder {
+            GateHolder::Nobody => true,
+            GateHolder::Owner(owner) => Role::Reader.is_recorded_in(owner),
+            GateHolder::Unknown => false,
+        }
     }
 
     /// Whether the gate's holder may be waiting for a slot. The host then gives up if all are taken.

@@ -32,7 +32,8 @@ impl SharedLease {
 
     /// The outcome of this extension or a later one, if one has ended.
     pub fn outcome(self, extension: u64) -> Option<bool> {
-        (self.ended.0 >= extension).then_some(self.ended.1)
+        let (latest_ended, is_extended) = self.ended;
+        (latest_ended >= extension).then_some(is_extended)
     }
 
     /// Returns whether the caller is the first reader to choose this slot. A later one's attempt would fail.

@@ -23,7 +23,8 @@ impl Contention {
     /// How a new waiter is woken, and whether the last acquisition of this lock waited behind others.
     pub fn outlook(&self, lock_name: &str, now: Timestamp) -> (Wakeup, bool) {
         let is_denied = self.denied_at.is_some_and(|at| now.since(at) < ACL_RECHECK_INTERVAL);
-        (if is_denied { Wakeup::Release } else { Wakeup::Turn }, self.busy.contains(lock_name))
+        let wakeup = if is_denied { Wakeup::Release } else { Wakeup::Turn };
+        (wakeup, self.busy.contains(lock_name))
     }
 
     /// Notes whether an acquisition of this lock has waited behind others.
@@ -40,8 +41,10 @@ impl Contention {
 
     /// Notes that the nodes deny the wait lists. Returns whether this is the first denial.
     pub fn deny(&mut self, now: Timestamp) -> bool {
+        let is_first = self.denied_at.is_none();
         self.busy.clear();
-        self.denied_at.replace(now).is_none()
+        self.denied_at = Some(now);
+        is_first
     }
 }
 

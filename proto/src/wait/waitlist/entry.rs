@@ -103,9 +103,12 @@ impl EntryRequests {
         if self.in_flight.is_some() {
             return None;
         }
-        self.has_entered |= self.queued.is_some();
-        let is_removal_due = self.poll_timeout().is_some_and(|due| due <= now);
-        self.in_flight = self.queued.take().or(is_removal_due.then_some(EntryRequest::Leave));
+        if let Some(request) = self.queued.take() {
+            self.has_entered = true;
+            self.in_flight = Some(request);
+        } else if self.poll_timeout().is_some_and(|due| due <= now) {
+            self.in_flight = Some(EntryRequest::Leave);
+        }
         self.in_flight
     }
 
@@ -124,7 +127,10 @@ impl EntryRequests {
 
     /// When [`poll_request`](Self::poll_request) has its next removal. Without one, an ended wait needs nothing more.
     pub fn poll_timeout(&self) -> Option<Timestamp> {
-        self.removal.filter(|_| self.in_flight.is_none())?.due
+        if self.in_flight.is_some() {
+            return None;
+        }
+        self.removal?.due
     }
 
     fn schedule_repetition(&mut self, now: Timestamp, reply: EntryReply) {
@@ -133,6 +139,7 @@ impl EntryRequests {
         removal.due = if has_failed && self.may_be_listed && now < removal.list_expiry {
             Some(now + RETRY_INTERVAL)
         } else if now < self.in_doubt_until {
+            // A request without a reply can still arrive, and list the entry again (R17).
             Some(now + REPEAT_INTERVAL)
         } else {
             None

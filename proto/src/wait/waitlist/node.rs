@@ -47,12 +47,17 @@ pub trait Store {
 /// meanwhile.
 pub fn reserved_for<S: Store>(store: &S, caller: Option<&S::Member>) -> Option<Duration> {
     let (current, left) = store.turn()?;
-    (caller != Some(&current.member) && store.held_for().is_none()).then_some(left)
+    if caller == Some(&current.member) || store.held_for().is_some() {
+        return None;
+    }
+    Some(left)
 }
 
 /// The node has granted the lock to a waiter, which no longer waits here.
 pub fn granted<S: Store>(store: &mut S, member: &S::Member) {
-    if !end_turn(store, member) {
+    // A waiter that has the turn is not listed.
+    let had_turn = end_turn(store, member);
+    if !had_turn {
         store.remove(member);
     }
 }
@@ -65,16 +70,19 @@ pub fn released<S: Store>(store: &mut S) {
 /// Lists a waiter. Without a ticket it goes behind all others.
 pub fn enter<S: Store>(store: &mut S, member: &S::Member, ticket: Option<u64>) -> Standing {
     let ticket = ticket.unwrap_or_else(|| {
-        let known = store.entries().next_back().into_iter().chain(store.turn().map(|(entry, _)| entry));
-        known.map(|entry| entry.ticket).max().unwrap_or(0).saturating_add(1)
+        let last_ticket = store.entries().next_back().map_or(0, |entry| entry.ticket);
+        let turn_ticket = store.turn().map_or(0, |(entry, _)| entry.ticket);
+        last_ticket.max(turn_ticket).saturating_add(1)
     });
     store.insert(Entry { ticket, member: member.clone() });
+    // The ticket may have changed, so a waiter that has the turn must win it again.
     end_turn(store, member);
     let held_for = store.held_for();
     if held_for.is_none() {
         give_turn(store, Some(member));
     }
     let Some(position) = store.position(member) else {
+        // The waiter has left the list because it got the turn.
         return Standing { ticket, position: 0, obstacle: None };
     };
     let obstacle = match held_for {
@@ -86,49 +94,57 @@ pub fn enter<S: Store>(store: &mut S, member: &S::Member, ticket: Option<u64>) -
 
 /// Removes a waiter. If it had the turn or was first in the list, notifies its successor.
 pub fn leave<S: Store>(store: &mut S, member: &S::Member) {
-    let was_first = store.entries().next().is_some_and(|first| first.member == *member);
+    let was_first = first_entry(store).is_some_and(|first| first.member == *member);
     store.remove(member);
-    if end_turn(store, member) && store.held_for().is_none() {
+    let had_turn = end_turn(store, member);
+    if had_turn && store.held_for().is_none() {
         give_turn(store, None);
     } else if was_first {
         notify_next(store);
     }
 }
 
+/// Ends the turn if this waiter has it. Returns whether it had.
 fn end_turn<S: Store>(store: &mut S, member: &S::Member) -> bool {
-    let own = store.turn().is_some_and(|(current, _)| current.member == *member);
-    if own {
+    let has_turn = store.turn().is_some_and(|(current, _)| current.member == *member);
+    if has_turn {
         store.set_turn(None);
     }
-    own
+    has_turn
 }
 
 /// Gives the turn to the earliest listening waiter, taking it from a later one if necessary.
 fn give_turn<S: Store>(store: &mut S, caller: Option<&S::Member>) {
     if let Some((current, _)) = store.turn() {
-        if store.entries().next().is_none_or(|first| first > current) {
+        let keeps_turn = first_entry(store).is_none_or(|first| first > current);
+        if keeps_turn {
             return;
         }
         store.insert(current);
         store.set_turn(None);
     }
-    while let Some(first) = first(store) {
+    while let Some(first) = first_entry(store) {
         store.remove(&first.member);
-        if caller == Some(&first.member) || store.notify(&first.member, Notice::Go) {
+        // The caller needs no notice, because it learns of its turn from the reply.
+        let is_informed = caller == Some(&first.member) || store.notify(&first.member, Notice::Go);
+        if is_informed {
             store.set_turn(Some(first));
             return notify_next(store);
         }
     }
 }
 
+/// Tells the earliest listening waiter that it is next, and removes those before it.
 fn notify_next<S: Store>(store: &mut S) {
-    while let Some(first) = first(store)
-        && !store.notify(&first.member, Notice::Next)
-    {
+    while let Some(first) = first_entry(store) {
+        let is_listening = store.notify(&first.member, Notice::Next);
+        if is_listening {
+            return;
+        }
         store.remove(&first.member);
     }
 }
 
-fn first<S: Store>(store: &S) -> Option<Entry<S::Member>> {
+fn first_entry<S: Store>(store: &S) -> Option<Entry<S::Member>> {
     store.entries().next()
 }

@@ -171,12 +171,14 @@ impl<const MAX: usize> Waiter<MAX> {
                 self.pending.remove(node);
             }
             (Phase::Polling(_) | Phase::Waiting, Input::Reply(node, reply)) => {
-                self.count(config, now, node, reply, jitter, out);
+                self.on_reply(config, now, node, reply, jitter, out);
             }
-            (_, Input::Failed { contended }) => self.failed(config, now, contended, jitter, out),
+            (_, Input::Failed { contended }) => self.on_failure(config, now, contended, jitter, out),
             (Phase::Attempting, _) => {}
             (_, Input::Wake) if self.poll_timeout().is_some_and(|at| now < at) => {}
+            // The poll has timed out. Make an attempt, which finds the cause and reports it.
             (Phase::Polling(_), Input::Wake) => self.attempt(out),
+            // A waiter that has the turn needs no poll. Its attempt follows below.
             (Phase::Waiting, Input::Wake) if self.has_turn(config) => {}
             (Phase::Waiting | Phase::BackingOff, Input::Wake) => self.poll(config, now, out),
             (Phase::BackingOff, _) => {}
@@ -187,11 +189,15 @@ impl<const MAX: usize> Waiter<MAX> {
                 self.wake_by(now + config.turn_timeout() / 8);
             }
             (_, Input::Notice(_, Notice::Next)) => {
-                self.wake_by(now + config.turn_timeout().min(config.backoff.delay(u32::MAX, jitter)));
+                // Poll within one turn, to take over if the previous waiter does not use its own.
+                let poll_interval = config.backoff.delay(u32::MAX, jitter);
+                self.wake_by(now + config.turn_timeout().min(poll_interval));
             }
             (_, Input::Disconnected) => {
+                // A notice may have been lost, so poll within one turn.
                 let turn = config.turn_timeout();
-                self.wake_by(now + Backoff { initial: turn, max: turn }.delay(0, jitter));
+                let pause = Backoff { initial: turn, max: turn }.delay(0, jitter);
+                self.wake_by(now + pause);
             }
             (Phase::Waiting, Input::Released) | (_, Input::Vacated) if self.polls_as_first > 0 => {
                 self.attempt(out)
@@ -199,9 +205,10 @@ impl<const MAX: usize> Waiter<MAX> {
             (_, Input::Released | Input::Vacated) => {}
         }
         if self.phase == Phase::Waiting && self.has_turn(config) {
-            match now < self.not_before {
-                true => self.next_poll = Some(self.not_before),
-                false => self.attempt(out),
+            if now < self.not_before {
+                self.next_poll = Some(self.not_before);
+            } else {
+                self.attempt(out);
             }
         }
     }
@@ -266,7 +273,7 @@ impl<const MAX: usize> Waiter<MAX> {
         }
     }
 
-    fn failed(
+    fn on_failure(
         &mut self,
         config: &Config,
         now: Timestamp,
@@ -274,24 +281,29 @@ impl<const MAX: usize> Waiter<MAX> {
         jitter: f64,
         out: &mut Vec<Output>,
     ) {
-        let earlier = u32::from(self.failures);
+        let earlier_failures = u32::from(self.failures);
         self.failures = self.failures.saturating_add(1);
         if contended {
             // Retry at once the first time. Later, pause for at most half a turn, so that it does not expire.
-            let pause = earlier.checked_sub(1).map(|retry| config.backoff.delay(retry, jitter));
-            self.not_before = now + pause.unwrap_or_default().min(config.turn_timeout() / 2);
+            let pause = match earlier_failures {
+                0 => Duration::ZERO,
+                _ => config.backoff.delay(earlier_failures - 1, jitter),
+            };
+            self.not_before = now + pause.min(config.turn_timeout() / 2);
             self.faults = 0;
             return self.poll(config, now, out);
         }
         self.faults = self.faults.saturating_add(1);
         self.phase = Phase::BackingOff;
-        let pause = config.backoff.delay(u32::from(self.faults - 1), jitter);
+        let mut pause = config.backoff.delay(u32::from(self.faults - 1), jitter);
         // If the lists still work, as during a rejoin, poll early enough to renew the turn before it expires.
-        let listed = config.quorum.is_reached_by(self.list_entries().count());
-        self.next_poll = Some(now + if listed { pause.min(config.turn_timeout() / 2) } else { pause });
+        if self.is_listed_by_quorum(config) {
+            pause = pause.min(config.turn_timeout() / 2);
+        }
+        self.next_poll = Some(now + pause);
     }
 
-    fn count(
+    fn on_reply(
         &mut self,
         config: &Config,
         now: Timestamp,
@@ -300,41 +312,64 @@ impl<const MAX: usize> Waiter<MAX> {
         jitter: f64,
         out: &mut Vec<Output>,
     ) {
-        if !self.pending.remove(node) {
+        let was_pending = self.pending.remove(node);
+        if !was_pending {
             return;
         }
-        if self.outdated.remove(node) {
+        let was_outdated = self.outdated.remove(node);
+        if was_outdated {
+            // The latest poll skipped this node, because it still owed this reply.
             return self.enter(NodeSet::only(node), out);
         }
         self.replies[node.index()] = Some(reply);
-        let quorum = config.quorum;
-        let listed = self.list_entries().count();
-        if !quorum.is_reached_by(listed) {
-            let denied = self.replies.iter().filter(|reply| **reply == Some(Reply::Denied)).count();
-            if quorum.is_blocked_by(denied) {
-                self.phase = Phase::Attempting;
-                out.push(Output::Unordered);
-            } else if quorum.is_blocked_by(denied + self.failed_nodes())
-                && (denied == 0 || self.pending.is_empty())
-            {
-                // Too many nodes have failed. Make an attempt, which finds the cause and reports it.
-                self.phase = Phase::Waiting;
-                self.turn_nodes = quorum.all();
-            }
-            return;
+        if self.is_listed_by_quorum(config) {
+            self.on_listed(config, now, jitter, out);
+        } else {
+            self.end_poll_if_blocked(config.quorum, out);
         }
-        let largest = self.list_entries().map(|(_, entry)| entry.ticket).max().unwrap_or(0);
+    }
+
+    /// Ends the poll if so many nodes have denied it or failed that no quorum can list this waiter.
+    fn end_poll_if_blocked(&mut self, quorum: Quorum, out: &mut Vec<Output>) {
+        let denied = self.count_replies(Reply::Denied);
+        let failed = self.count_replies(Reply::Failed);
+        // Further denials would show that the lists cannot be used at all, so wait for them.
+        let awaits_denials = denied > 0 && !self.pending.is_empty();
+        if quorum.is_blocked_by(denied) {
+            self.phase = Phase::Attempting;
+            out.push(Output::Unordered);
+        } else if quorum.is_blocked_by(denied + failed) && !awaits_denials {
+            // Too many nodes have failed. Make an attempt, which finds the cause and reports it. Assume the
+            // turn instead of attempting here, so that `handle` respects `not_before`.
+            self.phase = Phase::Waiting;
+            self.turn_nodes = quorum.all();
+        }
+    }
+
+    /// Settles the ticket, notes the turns, and schedules the next poll. A quorum has listed this waiter.
+    fn on_listed(&mut self, config: &Config, now: Timestamp, jitter: f64, out: &mut Vec<Output>) {
         let was_listed = self.ticket.is_some();
-        let ticket = *self.ticket.get_or_insert(largest);
-        let wrong_ticket =
-            self.list_entries().filter(|(_, entry)| entry.ticket != ticket).map(|(node, _)| node);
-        let wrong_ticket = wrong_ticket.collect::<NodeSet>().without(self.pending);
-        let turns =
-            self.list_entries().filter(|(_, entry)| entry.ticket == ticket && entry.obstacle.is_none());
-        self.turn_nodes = self.turn_nodes.union(turns.map(|(node, _)| node).collect());
-        self.enter(wrong_ticket, out);
-        let position = quorum_bound(quorum, self.list_entries().map(|(_, entry)| entry.position));
+        let largest = self.list_entries().map(|(_, entry)| entry.ticket).max().unwrap_or(0);
+        // The waiter keeps its first ticket, so that later polls do not change the order.
+        let ticket = self.ticket.unwrap_or(largest);
+        self.ticket = Some(ticket);
+
+        let mut with_wrong_ticket = NodeSet::EMPTY;
+        let mut with_turn = NodeSet::EMPTY;
+        for (node, entry) in self.list_entries() {
+            if entry.ticket != ticket {
+                // A turn under another ticket does not count, because the correction can end it.
+                with_wrong_ticket.insert(node);
+            } else if entry.obstacle.is_none() {
+                with_turn.insert(node);
+            }
+        }
+        self.turn_nodes = self.turn_nodes.union(with_turn);
+        self.enter(with_wrong_ticket.without(self.pending), out);
+
+        let position = quorum_bound(config.quorum, self.list_entries().map(|(_, entry)| entry.position));
         let mut is_stalled = false;
+        // Further replies to the same poll also arrive here, and must not count as another poll.
         if self.phase != Phase::Waiting {
             self.polls_as_first = if position == 0 { (self.polls_as_first + 1).min(2) } else { 0 };
             is_stalled = was_listed && position >= self.stall_position;
@@ -344,8 +379,12 @@ impl<const MAX: usize> Waiter<MAX> {
         self.wake_by(now + self.pause(config, position, is_stalled, jitter));
     }
 
-    fn failed_nodes(&self) -> usize {
-        self.replies.iter().filter(|reply| **reply == Some(Reply::Failed)).count()
+    fn count_replies(&self, kind: Reply) -> usize {
+        self.replies.iter().filter(|reply| **reply == Some(kind)).count()
+    }
+
+    fn is_listed_by_quorum(&self, config: &Config) -> bool {
+        config.quorum.is_reached_by(self.list_entries().count())
     }
 
     fn list_entries(&self) -> impl Iterator<Item = (NodeId, Standing)> {
@@ -361,16 +400,18 @@ impl<const MAX: usize> Waiter<MAX> {
     /// An expired turn passes to the next waiter only when some waiter polls, and that next waiter may be
     /// unresponsive too. In a stalled list, every waiter therefore polls when the turn ends.
     fn pause(&self, config: &Config, position: u32, is_stalled: bool, jitter: f64) -> Duration {
-        let free = self.list_entries().map(|(_, entry)| match entry.obstacle {
+        let obstacle_ends = self.list_entries().map(|(_, entry)| match entry.obstacle {
             None => Duration::ZERO,
             Some(Obstacle::Turn(_)) if position > 0 && !is_stalled => Duration::MAX,
             Some(Obstacle::Held(left) | Obstacle::Turn(left)) => left,
         });
-        let free = quorum_bound(config.quorum, free)
-            .saturating_add(POLL_STAGGER * position + Duration::from_millis(1));
-        let base = config.backoff.delay(u32::MAX, jitter);
-        let behind = (config.turn_timeout() / 4 * position).min(MAX_POLL_INTERVAL.saturating_sub(base));
-        base.saturating_add(behind).min(free)
+        let stagger = POLL_STAGGER * position + Duration::from_millis(1);
+        let until_free = quorum_bound(config.quorum, obstacle_ends).saturating_add(stagger);
+
+        let first_interval = config.backoff.delay(u32::MAX, jitter);
+        let max_extra = MAX_POLL_INTERVAL.saturating_sub(first_interval);
+        let extra = (config.turn_timeout() / 4 * position).min(max_extra);
+        first_interval.saturating_add(extra).min(until_free)
     }
 }
 
