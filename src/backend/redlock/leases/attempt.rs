@@ -31,15 +31,19 @@ impl Redlock {
             tokio::select! {
                 biased;
                 () = self.cluster.connect() => {}
-                () = until(&*self.cluster.clock, options.deadline) => return Err(self.error(options, self.given_up())),
+                () = until(&*self.cluster.clock, options.deadline) => {
+                    return Err(self.error(options, self.given_up()));
+                }
             }
         }
         let mut first = self.cluster.clock.now();
         let mut retries = Retries::new(self.releases.is_pending(&options.lock_name));
         loop {
             let began = self.cluster.clock.now();
-            let owner = options.owner(&*self.cluster.entropy);
-            let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
+            let mut owner = options.owner(&*self.cluster.entropy);
+            if owner.mark().is_some() {
+                owner = owner.marked(self.cluster.settings.mode);
+            }
             on_owner(owner);
             let failed = match self.run_session(options, precedence, owner).await? {
                 Ok(handle) => return Ok(handle),
@@ -69,13 +73,15 @@ impl Redlock {
                     }
                     () = until(&*self.cluster.clock, options.deadline) => {}
                 },
-                Next::AwaitRejoin
-                    if self.joins.wait_for_voters(Goal::Grant, first, began, options.deadline).await =>
-                {
-                    continue;
+                Next::AwaitRejoin => {
+                    if self.joins.wait_for_voters(Goal::Grant, first, began, options.deadline).await {
+                        continue;
+                    }
                 }
-                Next::StartRejoin => _ = self.joins.start(),
-                Next::AwaitRejoin | Next::Report => {}
+                Next::StartRejoin => {
+                    self.joins.start();
+                }
+                Next::Report => {}
             }
             return Err(self.error(options, failed));
         }
@@ -88,29 +94,37 @@ impl Redlock {
         owner: Owner,
     ) -> Result<Result<LeaseHandle, AttemptFailure>, AcquireError> {
         let AcquireOptions { extend, ttl, .. } = options;
+        // A release is retried about once a second for the whole TTL, so that a node which becomes
+        // reachable again receives it soon.
+        let release_rounds = u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX);
         let config = Config {
             ttl: options.initial_ttl.unwrap_or(*ttl),
             extend: *extend,
             extend_slack: extend.map_or(Duration::ZERO, |auto| auto.interval / 16),
-            // A release is retried about once a second for the whole TTL, so that a node which becomes
-            // reachable again receives it soon.
-            ..self.config(*ttl, u8::try_from(ttl.as_millis() / 1_000 + 8).unwrap_or(u8::MAX))
+            ..self.config(*ttl, release_rounds)
         };
-        let (result_sender, mut result) = oneshot::channel();
-        let session = self
-            .drivers
-            .start(LeaseSession::new(self, options, precedence, config, owner, result_sender), &self.cluster);
+        let (result_sender, mut result_receiver) = oneshot::channel();
+        let session = LeaseSession::new(self, options, precedence, config, owner, result_sender);
+        let handle = self.drivers.start(session, &self.cluster);
         tokio::select! {
             biased;
-            result = &mut result => {
-                let handle = |lease| LeaseHandle { lease, commands: Box::new(session), releases: Some(Arc::clone(&self.releases)) };
-                return Ok(result.map_err(|_| AcquireError::Shutdown)?.map(handle));
+            received = &mut result_receiver => {
+                let result = received.map_err(|_| AcquireError::Shutdown)?;
+                return Ok(result.map(|lease| LeaseHandle {
+                    lease,
+                    commands: Box::new(handle),
+                    releases: Some(Arc::clone(&self.releases)),
+                }));
             }
-            () = until(&*self.cluster.clock, options.deadline) => drop(session),
+            () = until(&*self.cluster.clock, options.deadline) => drop(handle),
         }
-        // The cancelled session reports the nodes' replies at once. If it has just acquired the lock, it
-        // releases it.
-        Ok(Err(result.await.map_err(|_| AcquireError::Shutdown)?.err().unwrap_or_else(|| self.given_up())))
+        // Dropping the handle has cancelled the session, which reports the nodes' replies at once.
+        let failure = match result_receiver.await.map_err(|_| AcquireError::Shutdown)? {
+            Err(failure) => failure,
+            // The session has just acquired the lock, and now releases it.
+            Ok(_) => self.given_up(),
+        };
+        Ok(Err(failure))
     }
 
     fn given_up(&self) -> AttemptFailure {

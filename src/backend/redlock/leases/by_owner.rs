@@ -74,6 +74,7 @@ impl Redlock {
         mut recognize: impl FnMut(Owner) -> Option<Owner>,
     ) -> (LeaseStatus, Report) {
         let mut found = self.search(self.cluster.quorum.all(), lock_name, &mut recognize, Some(ttl)).await;
+        // A missing key is evidence only at a voting node (`R27`), so find the voters and read them again.
         if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
             let voters = match self.voters(lock_name, ttl).await {
                 Ok(voters) => voters,
@@ -108,8 +109,10 @@ impl Redlock {
     ) -> Result<Owner, Report> {
         let keys = Arc::new(self.cluster.keys(lock_name));
         let mut report = self.cluster.silent_report();
-        let timeout =
-            ttl.map_or(self.cluster.settings.node_timeout, |ttl| self.config(ttl, 0).extension_timeout(ttl));
+        let timeout = match ttl {
+            Some(ttl) => self.config(ttl, 0).extension_timeout(ttl),
+            None => self.cluster.settings.node_timeout,
+        };
         let read = |node| read_holder(node, Arc::clone(&keys), ttl.map(reply_limit));
         let mut answers = self.cluster.request_each_within(nodes, timeout, read);
         while let Some((node, answer)) = answers.next().await {
@@ -127,6 +130,7 @@ impl Redlock {
         Err(report)
     }
 
+    /// Whether so many nodes lack the owner's key that it cannot have a quorum.
     fn is_refuted(&self, report: &Report) -> bool {
         self.cluster.quorum.is_blocked_by(report.count(|answer| *answer == NodeAnswer::NotMine))
     }
@@ -134,14 +138,18 @@ impl Redlock {
     /// Releases a portable lease. `token` is passed on to waiters as a hint.
     pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> ReleaseReport {
         let notice = ReleaseNotice { max_counter: token };
-        self.end(lock_name, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
+        let (released, _) =
+            self.end(lock_name, owner, Ending::Released, Some(ttl), notice, AwaitedReplies::Quorum).await;
+        released
     }
 
     /// Releases the owner's lease, but only if some node may have it under this lock name. A tombstone
     /// refuses its owner on every lock, so a call with the wrong name must not leave one.
     pub(crate) async fn release_owner(&self, lock_name: &str, owner: Owner) -> Report {
         let recognize = |found: Owner| {
-            (found.converted() == owner.converted() || found == Owner::CONFLICT).then_some(found)
+            // A conflict value stands for several owners, and this may be one of them.
+            let may_be_own = found.converted() == owner.converted() || found == Owner::CONFLICT;
+            may_be_own.then_some(found)
         };
         let all = self.cluster.quorum.all();
         let mut found = self.search(all, lock_name, recognize, None).await;
@@ -162,11 +170,10 @@ impl Redlock {
                 // A lease of 0.3.0 has an original and a converted owner value. Use the original, which is
                 // the smaller, because some nodes may not have converted their key yet.
                 let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
-                let ending = (Ending::Released, None);
-                self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All)
-                    .await
-                    .0
-                    .report
+                let notice = ReleaseNotice::default();
+                let (released, _) =
+                    self.end(lock_name, owner, Ending::Released, None, notice, AwaitedReplies::All).await;
+                released.report
             }
             Err(report) => report,
         }
@@ -183,15 +190,17 @@ impl Redlock {
     ) -> Result<(), Report> {
         let keys = self.cluster.keys(lock_name);
         let nodes = &self.cluster.nodes;
-        let ending = (Ending::Broken, u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis));
+        let ttl = u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis);
         let mut result = Ok(());
         for value in values {
             let Ok(owner) = value.parse() else {
+                // A session needs an owner value, so any other value is removed directly.
                 join_all(nodes.iter().map(|node| listing::evict(node, &keys, value))).await;
                 continue;
             };
+            let notice = ReleaseNotice::default();
             let (ReleaseReport { report, .. }, is_final) =
-                self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await;
+                self.end(lock_name, owner, Ending::Broken, ttl, notice, AwaitedReplies::All).await;
             for line in report.iter().filter(|line| matches!(line.answer, NodeAnswer::Failed(_))) {
                 tracing::warn!(node = %line.address, error = %line.answer, "the lock was not broken here");
             }
@@ -226,7 +235,7 @@ impl Redlock {
         let lost =
             |report, answer| (LeaseStatus::Lost, self.without_quorum(report, answer, NodeAnswer::NotMine));
         loop {
-            let call = self.call((lock_name, owner, ttl), ReleaseNotice::default(), wait_for, begin);
+            let call = self.call(lock_name, owner, ttl, ReleaseNotice::default(), wait_for, begin);
             let OwnerCallResult { outcome, report, rejoin_signs, .. } = call.await;
             match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (LeaseStatus::Held(valid_until), report),
@@ -235,14 +244,13 @@ impl Redlock {
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. } | Event::Lost(_)) => {
                     return lost(report, &NodeAnswer::Extended);
                 }
-                _ if rejoin_signs.need_a_join()
-                    && self.joins.wait_for_voters(Goal::Extend, first, began, None).await => {}
-                _ => {
-                    return (
-                        LeaseStatus::Unknown,
-                        self.without_quorum(report, &NodeAnswer::Extended, epoch_mismatch()),
-                    );
-                }
+                _ => {}
+            }
+            let has_voters = rejoin_signs.need_a_join()
+                && self.joins.wait_for_voters(Goal::Extend, first, began, None).await;
+            if !has_voters {
+                let report = self.without_quorum(report, &NodeAnswer::Extended, epoch_mismatch());
+                return (LeaseStatus::Unknown, report);
             }
             began = self.cluster.clock.now();
         }
@@ -254,15 +262,17 @@ impl Redlock {
         &self,
         lock_name: &str,
         owner: Owner,
-        (ending, ttl): (Ending, Option<Ttl>),
+        ending: Ending,
+        ttl: Option<Ttl>,
         notice: ReleaseNotice,
         wait_for: AwaitedReplies,
     ) -> (ReleaseReport, bool) {
         let begin = move |config: &Config, owner, now, out: &mut Vec<Output>| {
             Session::end(config, owner, ending, now, out)
         };
+        // Until this is dropped, an extension that meets a tombstone starts no release of its own (`R31`).
         let _open = self.open_releases.open(stored_owner(&self.cluster, owner));
-        let call = self.call((lock_name, owner, ttl.unwrap_or(Ttl::MIN)), notice, wait_for, begin);
+        let call = self.call(lock_name, owner, ttl.unwrap_or(Ttl::MIN), notice, wait_for, begin);
         let OwnerCallResult { outcome, report, is_final, .. } = call.await;
         let outcome = match outcome {
             Some(Event::Released(outcome)) => outcome,
@@ -272,14 +282,13 @@ impl Redlock {
             ReleaseOutcome::Released => report,
             _ => self.without_quorum(report, &NodeAnswer::Released, epoch_mismatch()),
         };
-        // Nor must it look like a loss that the session has not found.
+        // The report must not look like a loss that the session has not found.
         if outcome == ReleaseOutcome::Unknown && self.is_refuted(&report) {
             let lost =
                 NodeError::NoAnswer("the key is gone, but the reply to an earlier release was lost".into());
-            report
-                .nodes_with(&NodeAnswer::NotMine)
-                .iter()
-                .for_each(|node| report.set(node, NodeAnswer::Failed(lost.clone())));
+            for node in report.nodes_with(&NodeAnswer::NotMine).iter() {
+                report.set(node, NodeAnswer::Failed(lost.clone()));
+            }
         }
         (ReleaseReport { outcome, report }, is_final)
     }
@@ -289,7 +298,9 @@ impl Redlock {
     fn without_quorum(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
         let nodes = report.nodes_with(done);
         if self.cluster.quorum.is_reached_by(nodes.len()) {
-            nodes.iter().for_each(|node| report.set(node, instead.clone()));
+            for node in nodes.iter() {
+                report.set(node, instead.clone());
+            }
         }
         report
     }

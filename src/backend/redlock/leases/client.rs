@@ -35,15 +35,14 @@ impl Redlock {
         let stop = CancellationToken::new();
         let joins = Joins::new(Arc::clone(&cluster), stop.clone());
         let restart_monitor = RestartMonitor::new(Arc::clone(&joins), Arc::clone(&drivers));
-        let (contention, releases) = Default::default();
         Self {
             _stops_joins: stop.drop_guard(),
             cluster,
             joins,
-            contention,
+            contention: Mutex::default(),
             restart_monitor,
             drivers,
-            releases,
+            releases: Arc::default(),
             open_releases: Arc::default(),
         }
     }

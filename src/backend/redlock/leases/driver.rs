@@ -62,6 +62,7 @@ impl Future for Driver {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         while let Poll::Ready(count) = this.inbox.poll_recv_many(context, &mut this.messages, usize::MAX) {
+            // Zero means that the inbox is closed.
             if count == 0 {
                 return Poll::Ready(());
             }
@@ -69,12 +70,13 @@ impl Future for Driver {
         // Other callers that the last iteration woke may be about to send, so yield once to batch their
         // requests. A lone request never waits.
         let woken = std::mem::take(&mut this.table.outbox.woken);
-        if (1..woken).contains(&this.messages.len()) {
+        let expects_more = !this.messages.is_empty() && this.messages.len() < woken;
+        if expects_more {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         this.handle_messages();
-        let is_due = this.timer.take_if(|(_, sleep)| sleep.as_mut().poll(context).is_ready()).is_some();
+        let is_due = this.poll_timer(context);
         // If a timer is due, read all replies first, so that one that has arrived does not count as timed
         // out.
         this.read(context, if is_due { usize::MAX } else { MAX_WAKEUPS });
@@ -84,13 +86,15 @@ impl Future for Driver {
             this.sockets.iter_mut().for_each(|socket| socket.pump.expire(now));
             this.table.expire(now);
         }
+        // A future can complete at once, and its session can then ask for more.
         while !this.table.outbox.requests.is_empty() || !this.table.outbox.futures.is_empty() {
             this.flush();
             this.poll_futures(context);
         }
         this.sockets.iter_mut().for_each(|socket| socket.pump.write(context));
         this.sockets.retain(|socket| !socket.pump.is_over());
-        if this.set_timer(context) || this.has_replies() {
+        let is_due_again = this.set_timer(context);
+        if is_due_again || this.has_replies() {
             context.waker().wake_by_ref();
         }
         Poll::Pending
@@ -99,8 +103,16 @@ impl Future for Driver {
 
 impl Driver {
     pub(super) fn new(inbox: UnboundedReceiver<DriverMessage>, clock: Arc<dyn Clock>) -> Self {
-        let (messages, cluster, table, sockets, futures, timer) = Default::default();
-        Self { inbox, messages, clock, cluster, table, sockets, futures, timer }
+        Self {
+            inbox,
+            messages: Vec::new(),
+            clock,
+            cluster: Weak::new(),
+            table: SessionTable::default(),
+            sockets: Vec::new(),
+            futures: FuturesUnordered::new(),
+            timer: None,
+        }
     }
 
     fn handle_messages(&mut self) {
@@ -134,17 +146,18 @@ impl Driver {
             for Socket { node, pump, commands, .. } in &mut self.sockets {
                 let Some(reply) = pump.replies.pop_front() else { continue };
                 let Some((node_pipeline, command)) = commands.pop_front() else { continue };
+                let requests = node_pipeline.pipeline.members(command);
                 match node_pipeline.read(command, &reply) {
-                    Some(answers) => reply_inputs(*node, node_pipeline.pipeline.members(command), answers)
-                        .for_each(|(id, input)| self.table.deliver(id, input)),
+                    Some(answers) => {
+                        for (id, input) in reply_inputs(*node, requests, answers) {
+                            self.table.deliver(id, input);
+                        }
+                    }
+                    // An error, or an answer that must be validated first, may need further requests.
                     None => {
-                        let answers =
-                            Arc::clone(&node_pipeline).conclude(command, pump.connection().clone(), reply);
-                        self.futures.push(await_replies(
-                            *node,
-                            node_pipeline.pipeline.members(command),
-                            answers,
-                        ));
+                        let connection = pump.connection().clone();
+                        let answers = Arc::clone(&node_pipeline).conclude(command, connection, reply);
+                        self.futures.push(await_replies(*node, requests, answers));
                     }
                 }
             }
@@ -154,9 +167,11 @@ impl Driver {
     fn poll_futures(&mut self, context: &mut Context<'_>) {
         self.futures.extend(self.table.outbox.futures.drain(..));
         while !self.futures.is_empty()
-            && let Poll::Ready(Some(reply_inputs)) = self.futures.poll_next_unpin(context)
+            && let Poll::Ready(Some(inputs)) = self.futures.poll_next_unpin(context)
         {
-            reply_inputs.into_iter().for_each(|(id, input)| self.table.deliver(id, input));
+            for (id, input) in inputs {
+                self.table.deliver(id, input);
+            }
         }
     }
 
@@ -174,9 +189,8 @@ impl Driver {
                 if let Some(socket) = self.sockets.iter_mut().find(is_direct) {
                     let (bytes, commands) = pipeline.queue(node, socket.pump.connection(), socket.generation);
                     socket.pump.send(bytes, commands.len(), now);
-                    socket
-                        .commands
-                        .extend(commands.iter().map(|command| (Arc::clone(&node_pipeline), *command)));
+                    let unanswered = commands.iter().map(|command| (Arc::clone(&node_pipeline), *command));
+                    socket.commands.extend(unanswered);
                 } else {
                     self.futures.push(await_replies(node, &pipeline.requests, node_pipeline.send()));
                 }
@@ -185,18 +199,32 @@ impl Driver {
         requests.clear();
     }
 
+    /// Returns whether the timer has fired, and clears it if so.
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> bool {
+        let Some((_, sleep)) = &mut self.timer else { return false };
+        let is_due = sleep.as_mut().poll(context).is_ready();
+        if is_due {
+            self.timer = None;
+        }
+        is_due
+    }
+
     /// Sets the timer to the earliest deadline. Returns whether that has already passed.
     fn set_timer(&mut self, context: &mut Context<'_>) -> bool {
         let deadlines = self.sockets.iter().filter_map(|socket| socket.pump.deadline());
+        let Some(at) = deadlines.chain(self.table.deadline()).min() else { return false };
         // Reuse the timer when the deadline moves later: resetting it costs more than an occasional spurious
         // wake-up.
-        let Some(at) = deadlines.chain(self.table.deadline()).min() else { return false };
-        if self.timer.as_ref().is_some_and(|(set, _)| *set <= at) {
+        if self.timer.as_ref().is_some_and(|(fires_at, _)| *fires_at <= at) {
             return false;
         }
         let mut sleep = self.clock.sleep(at.since(self.clock.now()));
         let is_due = sleep.as_mut().poll(context).is_ready();
-        self.timer = Some((at, if is_due { Box::pin(std::future::ready(())) } else { sleep }));
+        if is_due {
+            // The next iteration polls the timer, and a completed future must not be polled again.
+            sleep = Box::pin(std::future::ready(()));
+        }
+        self.timer = Some((at, sleep));
         is_due
     }
 }

@@ -21,24 +21,26 @@ use crate::sync::Mutex;
 pub(crate) struct Drivers {
     context: Arc<ClientContext>,
     inboxes: Mutex<Vec<(Id, UnboundedSender<DriverMessage>)>>,
-    sessions: AtomicU64,
+    next_session_id: AtomicU64,
 }
 
 impl Drivers {
     pub(crate) fn new(context: Arc<ClientContext>) -> Arc<Self> {
-        Arc::new(Self { context, inboxes: Mutex::default(), sessions: AtomicU64::new(0) })
+        Arc::new(Self { context, inboxes: Mutex::default(), next_session_id: AtomicU64::new(0) })
     }
 
-    pub(super) fn start(&self, entry: Box<dyn SessionHandler>, cluster: &Arc<Cluster>) -> SessionHandle {
-        let session = self.sessions.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn start(&self, session: Box<dyn SessionHandler>, cluster: &Arc<Cluster>) -> SessionHandle {
+        let id = self.next_session_id.fetch_add(1, Ordering::Relaxed);
         let inbox = self.inbox();
-        let _ = inbox.send(DriverMessage::Session(session, entry, Arc::clone(cluster)));
-        SessionHandle { inbox, session, is_closed: AtomicBool::new(false) }
+        let _ = inbox.send(DriverMessage::Session(id, session, Arc::clone(cluster)));
+        SessionHandle { inbox, id, is_closed: AtomicBool::new(false) }
     }
 
     /// Tells every session that a node which was away votes again.
     pub(super) fn node_returned(&self, node: NodeId) {
-        self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(DriverMessage::NodeReturned(node))));
+        for (_, inbox) in self.inboxes.lock().iter() {
+            let _ = inbox.send(DriverMessage::NodeReturned(node));
+        }
     }
 
     /// Returns the inbox of the current runtime's driver, and starts that driver if necessary.
@@ -75,7 +77,7 @@ impl Observer for Drivers {
 /// A caller's handle to its session. Dropping it cancels the attempt, or releases the lease.
 pub(super) struct SessionHandle {
     inbox: UnboundedSender<DriverMessage>,
-    session: u64,
+    id: u64,
     /// The session takes no further command.
     is_closed: AtomicBool,
 }
@@ -84,9 +86,10 @@ impl CommandSender for SessionHandle {
     fn send(&self, command: Box<Command>) -> bool {
         let is_last = !matches!(*command, Command::Extend { .. });
         let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });
+        let was_closed = self.is_closed.fetch_or(is_last, Ordering::Relaxed);
         // Check the inbox again after sending: a driver that ends meanwhile may leave the command unanswered.
-        let is_sent = !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
-            && self.inbox.send(DriverMessage::Command(self.session, Some(command))).is_ok()
+        let is_sent = !was_closed
+            && self.inbox.send(DriverMessage::Command(self.id, Some(command))).is_ok()
             && !self.inbox.is_closed();
         if !is_awaited {
             free_lifo_slot();
@@ -98,7 +101,7 @@ impl CommandSender for SessionHandle {
 impl Drop for SessionHandle {
     fn drop(&mut self) {
         if !*self.is_closed.get_mut() {
-            let _ = self.inbox.send(DriverMessage::Command(self.session, None));
+            let _ = self.inbox.send(DriverMessage::Command(self.id, None));
             free_lifo_slot();
         }
     }

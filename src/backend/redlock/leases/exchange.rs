@@ -35,8 +35,10 @@ pub(super) struct Exchange {
     /// The notice for waiters that a release carries. By default it has the largest counter that the session
     /// has seen.
     pub(super) notice: Option<ReleaseNotice>,
-    /// The round whose replies are being counted, and the number of departures when it began (`R29`).
-    pub(super) counting: (Round, Departures),
+    /// The round whose replies are being counted.
+    pub(super) counted_round: Round,
+    /// The number of departures when that round began (`R29`).
+    pub(super) departures: Departures,
 }
 
 /// A request to one node.
@@ -48,11 +50,11 @@ pub(super) struct NodeRequest {
 }
 
 impl NodeRequest {
-    fn end(&self, answer: &Answer) -> Round {
+    /// Marks the request's span as failed if the answer is an error.
+    fn note_answer(&self, answer: &Answer) {
         if let NodeAnswer::Failed(error) = &answer.answer {
             spans::fail(&self.span, error.kind());
         }
-        self.round
     }
 }
 
@@ -86,7 +88,8 @@ impl Exchange {
             is_patient: true,
             precedence: Precedence::Unordered,
             notice: None,
-            counting: (Round::Grant, cluster.identities.departures()),
+            counted_round: Round::Grant,
+            departures: cluster.identities.departures(),
         }
     }
 
@@ -99,8 +102,9 @@ impl Exchange {
         span: &Span,
         outbox: &mut Outbox,
     ) {
-        if begins_round(self.counting.0, round) {
-            self.counting = (round, self.cluster.identities.departures());
+        if begins_round(self.counted_round, round) {
+            self.counted_round = round;
+            self.departures = self.cluster.identities.departures();
         }
         let notice = self.notice.unwrap_or_else(|| ReleaseNotice { max_counter: self.session.max_counter() });
         // A holder that restores its key does not queue.
@@ -110,7 +114,8 @@ impl Exchange {
             Operation::Extend { ttl, .. } | Operation::Renew { ttl, .. } => ttl,
             _ => self.config.ttl,
         };
-        let patience = (self.is_patient && matches!(round, Round::Extend(_))).then(|| reply_limit(ttl));
+        let waits_for_slow_nodes = self.is_patient && matches!(round, Round::Extend(_));
+        let patience = waits_for_slow_nodes.then(|| reply_limit(ttl));
         let request = Arc::new(SessionRequest::new(
             self.latest_id,
             &self.keys,
@@ -120,9 +125,10 @@ impl Exchange {
             patience,
         ));
         for node in to.iter() {
-            let sent = NodeRequest { node, round, request: Arc::clone(&request), span: Span::none() };
-            if let Some(sent) = self.lanes[node.index()].push(sent, self.pipelines_release) {
-                start(sent, &self.cluster, span, outbox);
+            let queued = NodeRequest { node, round, request: Arc::clone(&request), span: Span::none() };
+            // The lane holds a request back while it could overtake an earlier one (`R12`).
+            if let Some(next) = self.lanes[node.index()].push(queued, self.pipelines_release) {
+                start(next, &self.cluster, span, outbox);
             }
         }
     }
@@ -132,20 +138,29 @@ impl Exchange {
     /// early and was held back until now.
     pub(super) fn receive(
         &mut self,
-        (node, serial, answer): (NodeId, u32, &mut Answer),
+        node: NodeId,
+        serial: u32,
+        answer: &mut Answer,
         span: &Span,
         outbox: &mut Outbox,
     ) -> (Option<Round>, Option<Box<(NodeRequest, Answer)>>) {
-        if let Err(error) = self.cluster.identities.check_round(node, self.counting.1) {
+        if let Err(error) = self.cluster.identities.check_round(node, self.departures) {
             answer.discount(&error);
         }
         let lane = &mut self.lanes[node.index()];
-        let round = lane.answer(|sent| sent.request.id.serial == serial, answer).map(|sent| sent.end(answer));
-        let release = lane.early_release().inspect(|early| _ = early.0.end(&early.1));
-        if let Some(sent) = lane.next(self.pipelines_release) {
-            start(sent, &self.cluster, span, outbox);
+        let mut round = None;
+        if let Some(answered) = lane.answer(|sent| sent.request.id.serial == serial, answer) {
+            answered.note_answer(answer);
+            round = Some(answered.round);
         }
-        (round, release)
+        let early_release = lane.early_release();
+        if let Some((release, its_answer)) = early_release.as_deref() {
+            release.note_answer(its_answer);
+        }
+        if let Some(next) = lane.next(self.pipelines_release) {
+            start(next, &self.cluster, span, outbox);
+        }
+        (round, early_release)
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -153,13 +168,17 @@ impl Exchange {
     }
 }
 
+/// Adds a node's request to the next flush.
 fn start(sent: &mut NodeRequest, cluster: &Cluster, span: &Span, outbox: &mut Outbox) {
     if !span.is_none() {
         let address = &cluster.nodes[sent.node.index()].address;
         sent.span = span.in_scope(|| spans::request("redis", address, sent.request.name()));
     }
+    // The nodes of one request share an entry, so that it is encoded only once.
     match outbox.requests.last_mut() {
-        Some((request, to)) if Arc::ptr_eq(request, &sent.request) => drop(to.insert(sent.node)),
+        Some((request, to)) if Arc::ptr_eq(request, &sent.request) => {
+            to.insert(sent.node);
+        }
         _ => outbox.requests.push((Arc::clone(&sent.request), NodeSet::only(sent.node))),
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::Span;
 
 use super::client::Redlock;
 use super::exchange::Exchange;
@@ -44,32 +45,21 @@ pub(super) type AttemptResult = Result<Lease, AttemptFailure>;
 pub(super) struct LeaseSession {
     restart_monitor: Arc<RestartMonitor>,
     lock_name: String,
-    /// The label to write after the acquisition.
-    label_text: Option<Arc<str>>,
-    is_term: bool,
     /// The requested TTL, and whether the lease still has a shorter initial one.
     ttl: Ttl,
     has_initial_ttl: bool,
     exchange: Exchange,
-    start: Timestamp,
     /// Each node's latest reply.
     answers: Vec<NodeAnswer>,
     /// What the replies show of the nodes' epochs, since the attempt or the latest extension began.
     rejoin_signs: Signs,
-    lost_a_reply: bool,
-    /// Nodes that answered the first request without granting it.
-    ungranted: NodeSet,
-    /// Nodes that have not answered the first request.
-    unanswered: NodeSet,
-    /// Receives the result of the attempt. `None` once that is sent.
-    result_sender: Option<oneshot::Sender<AttemptResult>>,
+    attempt: Attempt,
     lease: Option<DriverLease>,
     /// Keeps the restart monitor running while the lease is held.
     monitored: Option<MonitorGuard>,
-    extending: Option<Extending>,
-    /// Callers of `extend`, by round.
-    extensions: Vec<(u32, oneshot::Sender<Result<(), ExtendError>>)>,
-    released: Option<oneshot::Sender<ReleaseReport>>,
+    extensions: Extensions,
+    /// Receives the report of the release, if the caller awaits it.
+    release_sender: Option<oneshot::Sender<ReleaseReport>>,
     /// Set from the drop of the guard until the release has completed or failed at one node. An attempt of
     /// this client that meets the old key meanwhile is repeated.
     pending_release: Option<PendingRelease>,
@@ -77,12 +67,40 @@ pub(super) struct LeaseSession {
     kept: bool,
     current_span: CurrentSpan,
     /// The round that the current span covers.
-    round: Round,
-    /// The label as it is stored on the nodes.
-    label: Option<Box<Label>>,
-    label_write: Option<JoinHandle<()>>,
+    span_round: Round,
+    label: HolderLabel,
     /// A drain waits for this session.
     _tracked: TaskTrackerToken,
+}
+
+/// The attempt with which the session begins.
+struct Attempt {
+    start: Timestamp,
+    lost_a_reply: bool,
+    /// Nodes that answered the first request without granting it.
+    ungranted: NodeSet,
+    /// Nodes that have not answered the first request.
+    unanswered: NodeSet,
+    /// Receives the result of the attempt. `None` once that is sent.
+    result_sender: Option<oneshot::Sender<AttemptResult>>,
+}
+
+/// The label that describes the holder. It is written after the acquisition and after each extension.
+struct HolderLabel {
+    text: Option<Arc<str>>,
+    /// The lease is a leader's term, so its label includes the token.
+    is_term: bool,
+    /// The label as it is stored on the nodes. Set at the acquisition.
+    stored: Option<Box<Label>>,
+    latest_write: Option<JoinHandle<()>>,
+}
+
+/// The extensions whose outcome has not been reported yet.
+#[derive(Default)]
+struct Extensions {
+    latest: Option<Extending>,
+    /// Callers of `extend`, by round.
+    callers: Vec<(u32, oneshot::Sender<Result<(), ExtendError>>)>,
 }
 
 /// The latest extension. If it fails because the nodes must join first, it is repeated once they have.
@@ -102,14 +120,15 @@ impl SessionHandler for LeaseSession {
         match input {
             SessionInput::Start(id) => self.exchange.latest_id.session = id,
             SessionInput::Answer(node, serial, mut answer) => {
-                let (round, release) =
-                    self.exchange.receive((node, serial, &mut answer), self.current_span.span(), outbox);
+                let span = self.current_span.span();
+                let (round, early_release) = self.exchange.receive(node, serial, &mut answer, span, outbox);
                 if let Some(round) = round {
                     self.handle_reply(node, round, answer);
                 }
-                if let Some(release) = release {
+                if let Some(early_release) = early_release {
+                    let (_, answer) = *early_release;
                     self.perform_outputs(outbox);
-                    self.handle_reply(node, Round::Release, release.1);
+                    self.handle_reply(node, Round::Release, answer);
                 }
             }
             // Only a session by owner value waits for another's release.
@@ -118,29 +137,25 @@ impl SessionHandler for LeaseSession {
             SessionInput::Command(command) => self.command(command),
             SessionInput::Time => self.input(Input::Wake),
             SessionInput::Joined(round, joined) => self.extend_again(round, joined, outbox),
-            SessionInput::NodeReturned(node) => {
-                let is_joining = self.extending.is_some_and(|latest| latest.is_joining);
-                // A round in which this node has failed may wait long for a dead one.
-                let has_failed = matches!(self.answers[node.index()], NodeAnswer::Failed(_))
-                    && self.exchange.lanes[node.index()].is_idle();
-                let is_extending = is_joining || (self.exchange.session.extending().is_some() && !has_failed);
-                if self.monitored.is_some() && self.exchange.config.extend.is_some() && !is_extending {
-                    self.input(Input::Extend { ttl: self.exchange.session.ttl(&self.exchange.config) });
-                }
-            }
+            SessionInput::NodeReturned(node) => self.node_returned(node),
         }
         self.perform_outputs(outbox);
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        self.exchange.session.poll_timeout(&self.exchange.config).filter(|_| !self.kept)
+        if self.kept {
+            return None;
+        }
+        self.exchange.session.poll_timeout(&self.exchange.config)
     }
 
     fn is_over(&self) -> bool {
+        if self.kept && self.exchange.is_idle() {
+            return true;
+        }
         // Stay until all releases are delivered. The state machine can finish earlier, because it does not
         // wait for nodes that can have the key only as a rejoin's copy.
-        self.kept && self.exchange.is_idle()
-            || self.exchange.session.is_done() && !self.exchange.lanes.iter().any(Lane::is_releasing)
+        self.exchange.session.is_done() && !self.exchange.lanes.iter().any(Lane::is_releasing)
     }
 }
 
@@ -169,42 +184,48 @@ impl LeaseSession {
             answers: vec![NodeAnswer::Silent; cluster.nodes.len()],
             current_span: CurrentSpan::new(spans::attempt(lock_name, owner)),
             _tracked: cluster.tasks.token(),
-            unanswered: cluster.quorum.all(),
             restart_monitor: Arc::clone(restart_monitor),
             lock_name: lock_name.clone(),
-            label_text: label.clone(),
-            is_term: *role == Some(Role::Leader),
             ttl: *ttl,
             has_initial_ttl: initial_ttl.is_some(),
             exchange: Exchange { precedence: precedence.clone(), ..exchange },
-            start,
             rejoin_signs: Signs::default(),
-            lost_a_reply: false,
-            ungranted: NodeSet::EMPTY,
-            result_sender: Some(result_sender),
+            attempt: Attempt {
+                start,
+                lost_a_reply: false,
+                ungranted: NodeSet::EMPTY,
+                unanswered: cluster.quorum.all(),
+                result_sender: Some(result_sender),
+            },
             lease: None,
             monitored: None,
-            extending: None,
-            extensions: Vec::new(),
-            released: None,
+            extensions: Extensions::default(),
+            release_sender: None,
             pending_release: None,
             kept: false,
-            round: Round::Grant,
-            label: None,
-            label_write: None,
+            span_round: Round::Grant,
+            label: HolderLabel {
+                text: label.clone(),
+                is_term: *role == Some(Role::Leader),
+                stored: None,
+                latest_write: None,
+            },
         })
     }
 
     fn input(&mut self, input: Input) {
         let Exchange { cluster, config, session, outputs, .. } = &mut self.exchange;
         let now = cluster.clock.now();
-        let before = outputs.len();
-        let recorder = cluster.settings.recorder.as_ref();
-        recorder
-            .inspect(|recorder| recorder.record_session(session.owner(), SessionStep::Input { now, input }));
+        let earlier_outputs = outputs.len();
+        if let Some(recorder) = &cluster.settings.recorder {
+            recorder.record_session(session.owner(), SessionStep::Input { now, input });
+        }
         session.handle(config, now, input, outputs);
-        if let Some(recorder) = recorder.filter(|_| outputs.len() > before) {
-            recorder.record_session(session.owner(), SessionStep::Outputs(&outputs[before..]));
+        let new_outputs = &outputs[earlier_outputs..];
+        if let Some(recorder) = &cluster.settings.recorder
+            && !new_outputs.is_empty()
+        {
+            recorder.record_session(session.owner(), SessionStep::Outputs(new_outputs));
         }
     }
 
@@ -214,18 +235,23 @@ impl LeaseSession {
             return self.current_span.close_if_ended();
         }
         let mut outputs = std::mem::take(&mut self.exchange.outputs);
-        let kept = self.kept;
-        for output in outputs.drain(..).filter(|_| !kept) {
+        if self.kept {
+            // A late reply can still cause outputs, but a kept lease begins no further round.
+            outputs.clear();
+        }
+        for output in outputs.drain(..) {
             match output {
                 Output::Send { to, round, operation } => {
                     self.begin(round, operation);
                     self.exchange.send(to, round, operation, self.current_span.span(), outbox);
                 }
                 Output::Event(event) => {
-                    self.current_span.span().clone().in_scope(|| self.handle_event(event, outbox))
+                    let span = self.current_span.span().clone();
+                    span.in_scope(|| self.handle_event(event, outbox));
                 }
             }
         }
+        // Put the empty vector back, to reuse its allocation.
         self.exchange.outputs = outputs;
         self.current_span.close_if_ended();
     }
@@ -233,19 +259,23 @@ impl LeaseSession {
     /// Starts the bookkeeping and the span of an extension or a release, at its first request. The cleanup of
     /// a failed attempt stays in the attempt's span.
     fn begin(&mut self, round: Round, operation: Operation) {
-        if let (Round::Extend(round), Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. }) =
-            (round, operation)
+        if let Round::Extend(round) = round
+            && let Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. } = operation
         {
             self.stop_waiting_for_join(ExtendFailure::NoQuorum);
             let began = self.exchange.cluster.clock.now();
             self.rejoin_signs = Signs::default();
-            self.lease.iter().for_each(|lease| lease.tried_to_extend());
-            self.extending = Some(Extending { round, ttl, first: began, began, is_joining: false });
+            if let Some(lease) = &self.lease {
+                lease.tried_to_extend();
+            }
+            self.extensions.latest = Some(Extending { round, ttl, first: began, began, is_joining: false });
+        }
+        if round == self.span_round || self.lease.is_none() {
+            return;
         }
         let lock_name = &self.lock_name;
         let owner = self.exchange.session.owner();
         match round {
-            _ if round == self.round || self.lease.is_none() => return,
             Round::Extend(_) => {
                 self.current_span.begin(|| spans::extend(lock_name, owner));
                 self.forget_successes();
@@ -253,14 +283,16 @@ impl LeaseSession {
             Round::Release => self.current_span.begin(|| spans::release(lock_name, owner)),
             Round::Grant | Round::Confirm | Round::Restore(_) => return,
         }
-        self.round = round;
+        self.span_round = round;
     }
 
     /// Clears earlier grants and extensions, so that a report does not show them as replies to a new round.
     fn forget_successes(&mut self) {
-        let granted =
-            |answer: &&mut NodeAnswer| matches!(answer, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
-        self.answers.iter_mut().filter(granted).for_each(|answer| *answer = NodeAnswer::Silent);
+        for answer in &mut self.answers {
+            if matches!(answer, NodeAnswer::Granted { .. } | NodeAnswer::Extended) {
+                *answer = NodeAnswer::Silent;
+            }
+        }
     }
 
     fn handle_reply(&mut self, node: NodeId, round: Round, answer: Answer) {
@@ -273,33 +305,36 @@ impl LeaseSession {
             "node answered"
         );
         // A repeated release finds no key, which must not overwrite the first success.
-        if !matches!(
-            (&self.answers[node.index()], &answer.answer),
-            (NodeAnswer::Released, NodeAnswer::NotMine)
-        ) {
-            self.answers[node.index()] = answer.answer;
+        let latest = &mut self.answers[node.index()];
+        let is_repeated_release = *latest == NodeAnswer::Released && answer.answer == NodeAnswer::NotMine;
+        if !is_repeated_release {
+            *latest = answer.answer;
         }
         if round == Round::Release {
             self.pending_release = None;
         }
-        if round == Round::Grant && !matches!(answer.reply, Reply::Vote(_)) {
-            self.ungranted.insert(node);
-        }
         if round == Round::Grant {
-            self.unanswered.remove(node);
+            if !matches!(answer.reply, Reply::Vote(_)) {
+                self.attempt.ungranted.insert(node);
+            }
+            self.attempt.unanswered.remove(node);
             self.leave_lists();
         }
-        if round != Round::Release && self.rejoin_signs.observe(node, answer.reply) {
-            self.restart_monitor.joins.start();
+        if round != Round::Release {
+            let suggests_rejoin = self.rejoin_signs.observe(node, answer.reply);
+            if suggests_rejoin {
+                self.restart_monitor.joins.start();
+            }
         }
-        self.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
+        self.attempt.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
+        // The session requires `Voided`, `Resent` and `NewEpoch` before the reply itself.
         match answer.delivery {
             Delivery::Voided if round.sets_key() => self.input(Input::Voided(node)),
             Delivery::Twice | Delivery::ReplyLost if round.sets_key() => self.input(Input::Resent(node)),
             _ => {}
         }
         let Exchange { cluster, session, config, .. } = &self.exchange;
-        let is_new = |node: &NodeId| cluster.nodes[node.index()].epoch().is_new(self.start);
+        let is_new = |node: &NodeId| cluster.nodes[node.index()].epoch().is_new(self.attempt.start);
         if round == Round::Release
             && session.asks_for_new_epoch(config)
             && let Some(node) = session.nodes_that_had_key().iter().find(is_new)
@@ -314,8 +349,9 @@ impl LeaseSession {
     fn leave_lists(&mut self) {
         let has_won = self.lease.is_some() || self.kept;
         if has_won && let Precedence::Listed(entry) = &self.exchange.precedence {
-            entry.leave(std::mem::take(&mut self.ungranted));
-            if self.unanswered.is_empty() {
+            let ungranted = std::mem::take(&mut self.attempt.ungranted);
+            entry.leave(ungranted);
+            if self.attempt.unanswered.is_empty() {
                 self.exchange.precedence = Precedence::Unordered;
             }
         }
@@ -323,27 +359,42 @@ impl LeaseSession {
 
     fn command(&mut self, command: Option<Command>) {
         match command {
-            Some(Command::Extend { ttl, done, span }) => {
-                let before = self.exchange.session.extending();
-                self.current_span.set_next(span);
-                self.input(Input::Extend { ttl });
-                if ttl == self.ttl && std::mem::take(&mut self.has_initial_ttl) {
-                    self.input(Input::RaiseTtl);
-                }
-                match self.exchange.session.extending() {
-                    Some(round) if Some(round) != before => self.extensions.push((round, done)),
-                    _ => drop(done.send(Err(self.not_extended(ExtendFailure::Lost)))),
-                }
-                return;
-            }
-            Some(Command::Keep) => return self.keep(),
+            Some(Command::Extend { ttl, done, span }) => self.extend(ttl, done, span),
+            Some(Command::Keep) => self.keep(),
             Some(Command::Release { done, span }) => {
-                self.released = Some(done);
+                self.release_sender = Some(done);
                 self.current_span.set_next(span);
+                self.release();
             }
-            Some(Command::GuardDropped(pending_release)) => self.pending_release = Some(pending_release),
-            None => {}
+            Some(Command::GuardDropped(pending_release)) => {
+                self.pending_release = Some(pending_release);
+                self.release();
+            }
+            None => self.release(),
         }
+    }
+
+    fn extend(&mut self, ttl: Ttl, done: oneshot::Sender<Result<(), ExtendError>>, span: Span) {
+        let previous_round = self.exchange.session.extending();
+        self.current_span.set_next(span);
+        self.input(Input::Extend { ttl });
+        if self.has_initial_ttl && ttl == self.ttl {
+            // From now on, automatic extensions use the requested TTL too.
+            self.has_initial_ttl = false;
+            self.input(Input::RaiseTtl);
+        }
+        match self.exchange.session.extending() {
+            Some(round) if Some(round) != previous_round => self.extensions.callers.push((round, done)),
+            // The session has begun no new round, so no event will answer this caller.
+            _ => {
+                let error = self.not_extended(ExtendFailure::Lost);
+                let _ = done.send(Err(error));
+            }
+        }
+    }
+
+    /// Releases the lease, or cancels the attempt.
+    fn release(&mut self) {
         self.monitored = None;
         self.stop_waiting_for_join(ExtendFailure::Released);
         if let Some(lease) = &self.lease {
@@ -358,7 +409,7 @@ impl LeaseSession {
     fn keep(&mut self) {
         self.kept = true;
         // Make a drain wait for the label, because the holder's program may exit right after draining.
-        if let Some(label_write) = self.label_write.take() {
+        if let Some(label_write) = self.label.latest_write.take() {
             self.exchange.cluster.tasks.spawn(label_write);
         }
         if let Some(lease) = self.lease.take().map(DriverLease::leave) {
@@ -367,61 +418,29 @@ impl LeaseSession {
         }
     }
 
+    /// Extends the lease at once, which reveals whether the node has lost the key while it was away.
+    fn node_returned(&mut self, node: NodeId) {
+        let Exchange { config, session, lanes, .. } = &self.exchange;
+        let extends_automatically = self.monitored.is_some() && config.extend.is_some();
+        let is_joining = self.extensions.latest.is_some_and(|latest| latest.is_joining);
+        // A round in which this node has failed may wait long for a dead one.
+        let has_failed =
+            matches!(self.answers[node.index()], NodeAnswer::Failed(_)) && lanes[node.index()].is_idle();
+        let is_extending = session.extending().is_some() && !has_failed;
+        if extends_automatically && !is_joining && !is_extending {
+            self.input(Input::Extend { ttl: session.ttl(config) });
+        }
+    }
+
     /// Reports an event to the caller and to the log.
     fn handle_event(&mut self, event: Event, outbox: &mut Outbox) {
         let lock_name = self.lock_name.as_str();
         let clock = &self.exchange.cluster.clock;
-        // Closures, so that these are computed only if the event is logged.
+        // A closure, so that it is computed only if the event is logged.
         let owner = || self.exchange.session.owner().short();
-        let elapsed = || clock.now().since(self.start);
         match event {
-            Event::Acquired { token, valid_until } => {
-                tracing::info!(
-                    resource = lock_name,
-                    owner = owner(),
-                    token = token.map(FencingToken::get),
-                    validity = ?valid_until.since(clock.now()),
-                    elapsed = ?elapsed(),
-                    nodes = %self.report(),
-                    "acquired"
-                );
-                let owner = self.exchange.session.owner();
-                let clock = Arc::clone(clock);
-                let cap = self.exchange.config.extend.map(|auto| self.start + auto.max_hold);
-                let lease = Lease::new(lock_name.to_owned(), owner, token, valid_until, cap, clock);
-                self.lease = Some(DriverLease::new(lease.clone()));
-                self.monitored = Some(self.restart_monitor.add());
-                self.current_span.end("acquired");
-                self.finish_attempt(Ok(lease), outbox);
-                let token = token.filter(|_| self.is_term);
-                let label = |text| Label::new(text, self.exchange.cluster.clock.unix_micros());
-                self.label = self.label_text.as_deref().map(|text| label(text).with_token(token).into());
-                self.write_label(valid_until);
-                self.leave_lists();
-            }
-            Event::Failed(reason) => {
-                // The cleanup can outlast the wait. The entry's wait ends only once nothing refers to it.
-                self.exchange.precedence = Precedence::Unordered;
-                let report = self.report();
-                let elapsed = elapsed();
-                tracing::info!(resource = lock_name, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");
-                self.current_span.end(match reason {
-                    AcquireFailure::Contended => "contended",
-                    AcquireFailure::NoQuorum => "no_quorum",
-                    AcquireFailure::ValidityExhausted => "too_slow",
-                    AcquireFailure::GivenUp => "cancelled",
-                });
-                self.finish_attempt(
-                    Err(AttemptFailure {
-                        reason,
-                        elapsed,
-                        report,
-                        rejoin_signs: self.rejoin_signs,
-                        lost_a_reply: self.lost_a_reply,
-                    }),
-                    outbox,
-                );
-            }
+            Event::Acquired { token, valid_until } => self.attempt_succeeded(token, valid_until, outbox),
+            Event::Failed(reason) => self.attempt_failed(reason, outbox),
             Event::Extended { round, valid_until } => {
                 let validity = valid_until.since(clock.now());
                 tracing::info!(resource = lock_name, owner = owner(), round, ?validity, "extended");
@@ -431,10 +450,11 @@ impl LeaseSession {
                 }
                 self.write_label(valid_until);
                 self.finish_extension(round, Ok(()));
-                self.extending = None;
+                self.extensions.latest = None;
             }
             Event::NotExtended { round, reason } => {
-                if reason != ExtendFailure::NoQuorum || !self.wait_for_join(round, outbox) {
+                let is_postponed = reason == ExtendFailure::NoQuorum && self.wait_for_join(round, outbox);
+                if !is_postponed {
                     self.extension_failed(round, reason);
                 }
             }
@@ -452,12 +472,74 @@ impl LeaseSession {
             Event::Released(outcome) => {
                 tracing::info!(resource = lock_name, owner = owner(), %outcome, nodes = %self.report(), "released");
                 self.current_span.end(spans::released(outcome));
-                if let Some(done) = self.released.take() {
-                    outbox.woken +=
-                        usize::from(done.send(ReleaseReport { outcome, report: self.report() }).is_ok());
+                if let Some(sender) = self.release_sender.take() {
+                    outbox.reply(sender, ReleaseReport { outcome, report: self.report() });
                 }
             }
         }
+    }
+
+    fn attempt_succeeded(
+        &mut self,
+        token: Option<FencingToken>,
+        valid_until: Timestamp,
+        outbox: &mut Outbox,
+    ) {
+        let lock_name = self.lock_name.as_str();
+        let clock = &self.exchange.cluster.clock;
+        let owner = self.exchange.session.owner();
+        tracing::info!(
+            resource = lock_name,
+            owner = owner.short(),
+            token = token.map(FencingToken::get),
+            validity = ?valid_until.since(clock.now()),
+            elapsed = ?clock.now().since(self.attempt.start),
+            nodes = %self.report(),
+            "acquired"
+        );
+        let max_hold_end = self.exchange.config.extend.map(|auto| self.attempt.start + auto.max_hold);
+        let lease =
+            Lease::new(lock_name.to_owned(), owner, token, valid_until, max_hold_end, Arc::clone(clock));
+        self.lease = Some(DriverLease::new(lease.clone()));
+        self.monitored = Some(self.restart_monitor.add());
+        self.current_span.end("acquired");
+        self.finish_attempt(Ok(lease), outbox);
+        if let Some(text) = self.label.text.as_deref() {
+            let term_token = if self.label.is_term { token } else { None };
+            let label = Label::new(text, self.exchange.cluster.clock.unix_micros()).with_token(term_token);
+            self.label.stored = Some(Box::new(label));
+        }
+        self.write_label(valid_until);
+        self.leave_lists();
+    }
+
+    fn attempt_failed(&mut self, reason: AcquireFailure, outbox: &mut Outbox) {
+        // The cleanup can outlast the wait. The entry's wait ends only once nothing refers to it.
+        self.exchange.precedence = Precedence::Unordered;
+        let report = self.report();
+        let elapsed = self.exchange.cluster.clock.now().since(self.attempt.start);
+        tracing::info!(
+            resource = self.lock_name.as_str(),
+            owner = self.exchange.session.owner().short(),
+            %reason,
+            ?elapsed,
+            nodes = %report,
+            "not acquired"
+        );
+        self.current_span.end(match reason {
+            AcquireFailure::Contended => "contended",
+            AcquireFailure::NoQuorum => "no_quorum",
+            AcquireFailure::ValidityExhausted => "too_slow",
+            AcquireFailure::GivenUp => "cancelled",
+        });
+        let failure = AttemptFailure {
+            reason,
+            elapsed,
+            report,
+            rejoin_signs: self.rejoin_signs,
+            lost_a_reply: self.attempt.lost_a_reply,
+        };
+        self.finish_attempt(Err(failure), outbox);
     }
 
     fn log_loss(&self, reason: LostReason, report: &Report) {
@@ -474,7 +556,9 @@ impl LeaseSession {
         let owner = session.owner();
         let cause = cause.map(Cause::as_str);
         tracing::warn!(resource = lock_name, owner = owner.short(), %reason, cause, nodes = %report, "lost");
-        if let (LostReason::QuorumGone, Some(lease)) = (reason, &self.lease) {
+        if reason == LostReason::QuorumGone
+            && let Some(lease) = &self.lease
+        {
             cluster.explain_loss(lock_name, owner, lease.age().min(self.ttl.as_duration()));
         }
     }
@@ -482,19 +566,17 @@ impl LeaseSession {
     /// Postpones reporting a failed extension if a rejoin may let it succeed. Returns whether it was
     /// postponed.
     fn wait_for_join(&mut self, round: u32, outbox: &mut Outbox) -> bool {
-        let latest =
-            self.extending.as_mut().filter(|latest| latest.round == round && self.rejoin_signs.need_a_join());
-        let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
-        *is_joining = true;
+        let Some(latest) = &mut self.extensions.latest else { return false };
+        if latest.round != round || !self.rejoin_signs.need_a_join() {
+            return false;
+        }
+        latest.is_joining = true;
+        let Extending { first, began, .. } = *latest;
         let joins = Arc::clone(&self.restart_monitor.joins);
         let id = self.exchange.latest_id.session;
-        let first = *first;
-        let began = *began;
         outbox.futures.push(Box::pin(async move {
-            vec![(
-                id,
-                SessionInput::Joined(round, joins.wait_for_voters(Goal::Extend, first, began, None).await),
-            )]
+            let joined = joins.wait_for_voters(Goal::Extend, first, began, None).await;
+            vec![(id, SessionInput::Joined(round, joined))]
         }));
         self.extension_ended(round, "no_quorum");
         true
@@ -502,22 +584,29 @@ impl LeaseSession {
 
     /// Reports the failure that was held back, if there is one.
     fn stop_waiting_for_join(&mut self, reason: ExtendFailure) {
-        if let Some(extending) = self.extending.take_if(|extending| extending.is_joining) {
+        if let Some(extending) = self.extensions.latest.take_if(|extending| extending.is_joining) {
             self.extension_failed(extending.round, reason);
         }
     }
 
+    /// Repeats the extension whose failure was held back, or reports that failure.
     fn extend_again(&mut self, round: u32, joined: bool, outbox: &mut Outbox) {
-        let Some(failed) = self.extending.take_if(|latest| latest.round == round) else { return };
+        let Some(failed) = self.extensions.latest.take_if(|latest| latest.round == round) else { return };
         if joined {
             self.input(Input::Extend { ttl: failed.ttl });
             self.perform_outputs(outbox);
         }
-        let Some(again) = &mut self.extending else {
+        // If a new round has begun, `begin` has recorded it as the latest.
+        let Some(again) = &mut self.extensions.latest else {
             return self.extension_failed(round, ExtendFailure::NoQuorum);
         };
+        // The wait for voters counts from the first round, so that repetitions do not prolong it.
         again.first = failed.first;
-        self.extensions.iter_mut().filter(|(of, _)| *of == round).for_each(|(of, _)| *of = again.round);
+        for (awaited_round, _) in &mut self.extensions.callers {
+            if *awaited_round == round {
+                *awaited_round = again.round;
+            }
+        }
     }
 
     fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
@@ -538,21 +627,25 @@ impl LeaseSession {
         };
         self.extension_ended(round, outcome);
         #[cfg(feature = "metrics")]
-        self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
+        if let Some(lease) = &self.lease {
+            lease.measured(|hold| hold.not_extended(outcome));
+        }
         let error = self.not_extended(reason);
         self.finish_extension(round, Err(error));
     }
 
     fn extension_ended(&mut self, round: u32, outcome: &'static str) {
         // The span may already belong to a later extension.
-        if self.round == Round::Extend(round) {
+        if self.span_round == Round::Extend(round) {
             self.current_span.end(outcome);
         }
     }
 
     fn finish_extension(&mut self, round: u32, outcome: Result<(), ExtendError>) {
-        if let Some(at) = self.extensions.iter().position(|(of, _)| *of == round) {
-            let _ = self.extensions.swap_remove(at).1.send(outcome);
+        let callers = &mut self.extensions.callers;
+        if let Some(index) = callers.iter().position(|(awaited_round, _)| *awaited_round == round) {
+            let (_, done) = callers.swap_remove(index);
+            let _ = done.send(outcome);
         }
     }
 
@@ -566,7 +659,11 @@ impl LeaseSession {
         // Mark the lease as lost before `Event::Lost` arrives, so that it agrees with the error that the
         // caller receives.
         if let Some(proof) = reason.proven_loss() {
-            return ExtendError::Lost(self.lease.as_ref().map_or(proof, |lease| lease.lose(proof)));
+            let first_reason = match &self.lease {
+                Some(lease) => lease.lose(proof),
+                None => proof,
+            };
+            return ExtendError::Lost(first_reason);
         }
         let remaining = self.lease.as_ref().map(|lease| lease.remaining()).unwrap_or_default();
         ExtendError::NoQuorum { remaining, report: self.report() }
@@ -574,12 +671,12 @@ impl LeaseSession {
 
     /// Writes the holder's label in the background.
     fn write_label(&mut self, valid_until: Timestamp) {
-        let Some(label) = self.label.clone() else { return };
-        let Exchange { cluster, session, .. } = &self.exchange;
-        let (cluster, owner, validity) =
-            (Arc::clone(cluster), session.owner(), valid_until.since(cluster.clock.now()));
-        self.label_write =
-            Some(tokio::spawn(async move { cluster.write_label(owner, Some(&label), validity).await }));
+        let Some(label) = self.label.stored.clone() else { return };
+        let cluster = Arc::clone(&self.exchange.cluster);
+        let owner = self.exchange.session.owner();
+        let validity = valid_until.since(cluster.clock.now());
+        let write = async move { cluster.write_label(owner, Some(&label), validity).await };
+        self.label.latest_write = Some(tokio::spawn(write));
     }
 
     fn finish_attempt(&mut self, result: AttemptResult, outbox: &mut Outbox) {
@@ -593,9 +690,9 @@ impl LeaseSession {
             context.counters.learn_from_competitor(slot, max_counter);
         }
         // If the caller is gone, it has dropped its handle, which releases the lease.
-        outbox.woken += usize::from(
-            self.result_sender.take().is_some_and(|result_sender| result_sender.send(result).is_ok()),
-        );
+        if let Some(sender) = self.attempt.result_sender.take() {
+            outbox.reply(sender, result);
+        }
     }
 
     fn report(&self) -> Report {

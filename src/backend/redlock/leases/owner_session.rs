@@ -76,12 +76,15 @@ impl Redlock {
     /// the caller is cancelled.
     pub(super) async fn call(
         &self,
-        (lock_name, owner, ttl): (&str, Owner, Ttl),
+        lock_name: &str,
+        owner: Owner,
+        ttl: Ttl,
         notice: ReleaseNotice,
         wait_for: AwaitedReplies,
         begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session + Send + 'static,
     ) -> OwnerCallResult {
-        let (cluster, (result_sender, decision)) = (&self.cluster, oneshot::channel());
+        let cluster = &self.cluster;
+        let (result_sender, result_receiver) = oneshot::channel();
         let node_timeout = cluster.settings.node_timeout * RELEASE_TIMEOUT_FACTOR;
         let rounds = u8::try_from(ttl.as_duration().as_secs()).unwrap_or(u8::MAX).max(RELEASE_ROUNDS);
         let config = self.config(ttl, rounds);
@@ -99,7 +102,7 @@ impl Redlock {
         let result = undecided.clone();
         let span = Span::current();
         let open_releases = Arc::clone(&self.open_releases);
-        let call = move |cluster: &Arc<Cluster>| OwnerSession {
+        let new_session = move |cluster: &Arc<Cluster>| OwnerSession {
             // Do not pipeline a release, since it might then be resent under the same serial number. A late
             // reply to a copy that timed out could be mistaken for the reply to the new one.
             exchange: Exchange {
@@ -127,67 +130,52 @@ impl Redlock {
             span,
             tracked: Some(cluster.tasks.token()),
         };
-        let _handle = match cluster.needs_connections() {
-            false => Some(self.drivers.start(Box::new(call(cluster)), cluster)),
-            true => {
-                let drivers = Arc::clone(&self.drivers);
-                let own = Arc::clone(cluster);
-                let starting = cluster.tasks.spawn(async move {
-                    own.connect().await;
-                    drivers.start(Box::new(call(&own)), &own)
-                });
-                starting.await.ok()
-            }
+        let _handle = if cluster.needs_connections() {
+            // Connect in a task of its own, so that the session starts even if the caller is cancelled.
+            let drivers = Arc::clone(&self.drivers);
+            let cluster = Arc::clone(cluster);
+            let starting = self.cluster.tasks.spawn(async move {
+                cluster.connect().await;
+                drivers.start(Box::new(new_session(&cluster)), &cluster)
+            });
+            starting.await.ok()
+        } else {
+            Some(self.drivers.start(Box::new(new_session(cluster)), cluster))
         };
-        decision.await.unwrap_or(undecided)
+        result_receiver.await.unwrap_or(undecided)
     }
 }
 
 impl SessionHandler for OwnerSession {
     fn handle(&mut self, input: SessionInput, outbox: &mut Outbox) {
-        let mut own = Outbox::default();
+        // Collect the requests separately, because `route` keeps some of them out of the flush.
+        let mut unrouted = Outbox::default();
         match input {
             SessionInput::Start(id) => {
                 self.exchange.latest_id.session = id;
-                self.perform_outputs(&mut own);
+                self.perform_outputs(&mut unrouted);
             }
-            SessionInput::Answer(node, serial, answer) => self.receive((node, serial, answer), &mut own),
+            SessionInput::Answer(node, serial, answer) => self.receive(node, serial, answer, &mut unrouted),
             SessionInput::Time => {
-                let cluster = Arc::clone(&self.exchange.cluster);
-                for node in cluster.nodes.iter() {
-                    let earliest = self.earliest_timeout();
-                    if let Some((serial, wait)) = &mut self.waits[node.id.index()]
-                        && wait.until().max(earliest) <= cluster.clock.now()
-                        && let Err(error) = cluster.prolong(wait, node)
-                    {
-                        // Even a request that still waits for its connection may yet be executed.
-                        let answer = Answer::new(Reply::Unknown, NodeAnswer::Failed(error));
-                        let timed_out = (node.id, *serial, answer);
-                        self.receive(timed_out, &mut own);
-                    }
-                }
-                self.input(Input::Wake, &mut own);
+                self.time_out_requests(&mut unrouted);
+                self.input(Input::Wake, &mut unrouted);
             }
             SessionInput::ReleaseEnded => {
                 self.awaits_release = false;
-                self.input(Input::ReleaseUnderWay(false), &mut own);
+                self.input(Input::ReleaseUnderWay(false), &mut unrouted);
             }
-            _ => return,
+            SessionInput::Command(_) | SessionInput::Joined(..) | SessionInput::NodeReturned(_) => return,
         }
-        outbox.futures.append(&mut own.futures);
-        for (wait, lane) in self.waits.iter_mut().zip(&self.exchange.lanes) {
-            let open = lane.first().map(|sent| sent.request.id.serial);
-            if open != wait.map(|(serial, _)| serial) {
-                *wait = open.map(|serial| (serial, self.exchange.cluster.wait()));
-            }
+        outbox.futures.append(&mut unrouted.futures);
+        self.update_waits();
+        for (request, to) in unrouted.requests {
+            self.route(request, to, outbox);
         }
-        own.requests.into_iter().for_each(|(request, to)| self.route(request, to, outbox));
-        let is_silent = self.result.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
-        let waits = self.result.outcome.is_none() || self.wait_for == AwaitedReplies::All && is_silent;
-        let is_due = !waits || self.is_over();
-        if let Some(result_sender) = self.result_sender.take_if(|_| is_due) {
+        if self.is_result_due()
+            && let Some(result_sender) = self.result_sender.take()
+        {
             self.result.is_final = self.exchange.session.is_final();
-            outbox.woken += usize::from(result_sender.send(self.result.clone()).is_ok());
+            outbox.reply(result_sender, self.result.clone());
         }
         // A drain waits for the requests under way and for a deferred release, but not for repetitions.
         if self.result_sender.is_none() && self.exchange.is_idle() && !self.awaits_release {
@@ -212,31 +200,77 @@ impl OwnerSession {
         if is_undecided { self.patient_until } else { Timestamp::ORIGIN }
     }
 
-    fn receive(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
+    /// Fails the requests whose wait has ended, unless their connection has made progress.
+    fn time_out_requests(&mut self, outbox: &mut Outbox) {
+        let cluster = Arc::clone(&self.exchange.cluster);
+        for node in cluster.nodes.iter() {
+            // Ask for each node, because an earlier timeout may have decided the outcome.
+            let earliest = self.earliest_timeout();
+            let Some((serial, wait)) = &mut self.waits[node.id.index()] else { continue };
+            if cluster.clock.now() < wait.until().max(earliest) {
+                continue;
+            }
+            if let Err(error) = cluster.prolong(wait, node) {
+                let serial = *serial;
+                // Even a request that still waits for its connection may yet be executed.
+                let answer = Answer::new(Reply::Unknown, NodeAnswer::Failed(error));
+                self.receive(node.id, serial, answer, outbox);
+            }
+        }
+    }
+
+    /// Begins a wait for each request that has just been sent, and ends those of answered requests.
+    fn update_waits(&mut self) {
+        for (wait, lane) in self.waits.iter_mut().zip(&self.exchange.lanes) {
+            let in_flight = lane.first().map(|sent| sent.request.id.serial);
+            let awaited = wait.map(|(serial, _)| serial);
+            if in_flight != awaited {
+                *wait = in_flight.map(|serial| (serial, self.exchange.cluster.wait()));
+            }
+        }
+    }
+
+    /// Whether the caller has all that it waits for, or nothing more will come.
+    fn is_result_due(&self) -> bool {
+        let has_silent_node = self.result.report.count(|answer| *answer == NodeAnswer::Silent) > 0;
+        let lacks_replies = self.wait_for == AwaitedReplies::All && has_silent_node;
+        let is_complete = self.result.outcome.is_some() && !lacks_replies;
+        is_complete || self.is_over()
+    }
+
+    fn receive(&mut self, node: NodeId, serial: u32, mut answer: Answer, outbox: &mut Outbox) {
         // This session never pipelines a release, so there is no second reply to handle.
-        if let (Some(round), _) = self.exchange.receive((node, serial, &mut answer), &self.span, outbox) {
-            let Answer { reply, answer, .. } = answer;
-            if Some(round) == self.round {
-                let Config { mode, quorum, .. } = self.exchange.config;
-                if mode == Mode::Fenced && self.result.rejoin_signs.observe(node, reply) {
-                    self.joins.start();
-                }
-                // The session ignores a non-voting node, so the report must not show it as a vote against the
-                // lease.
-                let is_non_voter = matches!(reply, Reply::Ended { epoch: None, .. })
-                    && mode == Mode::Fenced
-                    && quorum.nodes() > 1;
-                let answer =
-                    if is_non_voter && answer == NodeAnswer::NotMine { NodeAnswer::Empty } else { answer };
-                // The reply to a repeated release must not overwrite the first success.
-                if self.result.report.answer(node) != Some(&NodeAnswer::Released) {
-                    self.result.report.set(node, answer);
-                }
+        let (round, _) = self.exchange.receive(node, serial, &mut answer, &self.span, outbox);
+        let Some(round) = round else { return };
+        let Answer { reply, answer, .. } = answer;
+        if Some(round) == self.round {
+            self.record_answer(node, reply, answer);
+        }
+        // The session must learn of this client's own release before it receives the tombstone (`R31`).
+        if reply == Reply::Tombstone && !self.awaits_release {
+            self.report_open_release(outbox);
+        }
+        self.input(Input::Reply { node, round, reply }, outbox);
+    }
+
+    /// Adds a node's answer to the caller's result, and starts a rejoin if it suggests one.
+    fn record_answer(&mut self, node: NodeId, reply: Reply, mut answer: NodeAnswer) {
+        let Config { mode, quorum, .. } = self.exchange.config;
+        if mode == Mode::Fenced {
+            let suggests_rejoin = self.result.rejoin_signs.observe(node, reply);
+            if suggests_rejoin {
+                self.joins.start();
             }
-            if reply == Reply::Tombstone && !self.awaits_release {
-                self.report_open_release(outbox);
+            // The session ignores a non-voting node, so the report must not show it as a vote against the
+            // lease.
+            let is_non_voter = matches!(reply, Reply::Ended { epoch: None, .. }) && quorum.nodes() > 1;
+            if is_non_voter && answer == NodeAnswer::NotMine {
+                answer = NodeAnswer::Empty;
             }
-            self.input(Input::Reply { node, round, reply }, outbox);
+        }
+        // The reply to a repeated release must not overwrite the first success.
+        if self.result.report.answer(node) != Some(&NodeAnswer::Released) {
+            self.result.report.set(node, answer);
         }
     }
 
@@ -282,6 +316,7 @@ impl OwnerSession {
     }
 }
 
+/// Sends a request outside the flush, after converting the node's key if necessary.
 async fn send_singly(
     node: Arc<Node>,
     request: Arc<SessionRequest>,
@@ -294,17 +329,12 @@ async fn send_singly(
         let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.context.clock.now());
         return Ok(node_pipeline.send().await.remove(0));
     };
-    Ok(
-        match read_holder(node, Arc::clone(&request.keys), request.patience)
-            .await?
-            .filter(|(holder, _)| *holder == owner)
-        {
-            Some((_, remaining_ttl)) => {
-                Answer::new(Reply::Held { remaining_ttl, epoch: None }, NodeAnswer::Ready)
-            }
-            None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
-        },
-    )
+    match read_holder(node, Arc::clone(&request.keys), request.patience).await? {
+        Some((holder, remaining_ttl)) if holder == owner => {
+            Ok(Answer::new(Reply::Held { remaining_ttl, epoch: None }, NodeAnswer::Ready))
+        }
+        _ => Ok(Answer::new(Reply::NotMine, NodeAnswer::NotMine)),
+    }
 }
 
 /// The value of the owner's key on the nodes.
@@ -330,7 +360,11 @@ pub(super) async fn read_holder(
         Ok::<_, Fault>(read)
     };
     let (before, ttl_ms, after) = node.link.repeatable(patience, reading).await?;
-    let value = before.filter(|before| after.as_ref() == Some(before));
-    let owner = value.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
-    Ok(owner.zip(u64::try_from(ttl_ms).ok()))
+    if before != after {
+        return Ok(None);
+    }
+    // `PTTL` is negative if the key is missing or never expires.
+    let Ok(ttl_ms) = u64::try_from(ttl_ms) else { return Ok(None) };
+    let owner = before.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
+    Ok(owner.map(|owner| (owner, ttl_ms)))
 }

@@ -60,10 +60,12 @@ impl RestartMonitor {
     }
 
     fn start(self: &Arc<Self>) {
-        if !self.is_running.load(Ordering::SeqCst)
-            && self.joins.may_run()
-            && !self.is_running.swap(true, Ordering::SeqCst)
-        {
+        if self.is_running.load(Ordering::SeqCst) || !self.joins.may_run() {
+            return;
+        }
+        // Several callers can get this far. Only the one that sets the flag starts the task.
+        let was_running = self.is_running.swap(true, Ordering::SeqCst);
+        if !was_running {
             self.joins.cluster.executor.spawn(run(Running(Arc::clone(self))));
         }
     }
@@ -75,7 +77,8 @@ impl RestartMonitor {
             let known = statuses[node.id.index()].connection;
             async move {
                 // The settings of an idle server are checked only once for each connection.
-                let reply = node.peek_with(known.is_none() || known != node.link.current()).await;
+                let may_check_settings = known.is_none() || known != node.link.current();
+                let reply = node.peek_with(may_check_settings).await;
                 Ok((reply, node.link.current()))
             }
         };
@@ -86,11 +89,14 @@ impl RestartMonitor {
             let handshake = answer.and_then(|(reply, _)| reply.as_ref().ok());
             let votes = handshake.is_some_and(|handshake| handshake.probe.record.epoch.is_some());
             let connection = match answer {
+                // Recording no connection makes the monitor probe this node again.
                 Some((Err(error), _)) if !error.is_permanent() => None,
-                answer => answer.and_then(|(_, connection)| *connection),
+                Some((_, connection)) => *connection,
+                None => None,
             };
             let before = std::mem::replace(status, NodeStatus { connection, votes });
-            if votes && before != *status && before != NodeStatus::CONNECTING {
+            let has_returned = votes && before != *status && before != NodeStatus::CONNECTING;
+            if has_returned {
                 self.drivers.node_returned(line.node);
             }
             handshakes.push(handshake);
@@ -142,7 +148,8 @@ fn run(running: Running) -> BoxFuture<'static, ()> {
             let has_new_connection = cluster.nodes.iter().zip(&statuses).any(|(node, status)| {
                 node.link.current().is_some_and(|current| status.connection != Some(current))
             });
-            if monitor.is_due.swap(false, Ordering::SeqCst) || has_new_connection || needs_rejoin {
+            let is_due = monitor.is_due.swap(false, Ordering::SeqCst);
+            if is_due || has_new_connection || needs_rejoin {
                 needs_rejoin = monitor.probe(&mut statuses).await;
             }
             cluster.clock.sleep(POLL).await;

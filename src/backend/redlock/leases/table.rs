@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use tokio::sync::oneshot;
 
 use crate::backend::redlock::wire::{Answer, SessionRequest};
 use crate::lease::Command;
@@ -50,12 +51,12 @@ pub(super) fn await_replies(
 ) -> InputFuture {
     let requests = requests.to_vec();
     Box::pin(AssertUnwindSafe(answers).catch_unwind().map(move |answers| {
-        let panicked = |_| {
+        let answers = answers.unwrap_or_else(|_panic| {
             // The request may still be on its way.
             let answer = Answer::failed(NodeError::Other("the request panicked".into()));
             vec![Answer { reply: Reply::Unknown, ..answer }; requests.len()]
-        };
-        reply_inputs(node, &requests, answers.unwrap_or_else(panicked)).collect()
+        });
+        reply_inputs(node, &requests, answers).collect()
     }))
 }
 
@@ -64,10 +65,9 @@ pub(super) fn reply_inputs(
     requests: &[Arc<SessionRequest>],
     answers: Vec<Answer>,
 ) -> impl Iterator<Item = (u64, SessionInput)> {
-    let input = move |(request, answer): (&Arc<SessionRequest>, _)| {
+    requests.iter().zip(answers).map(move |(request, answer)| {
         (request.id.session, SessionInput::Answer(node, request.id.serial, answer))
-    };
-    requests.iter().zip(answers).map(input)
+    })
 }
 
 /// What the sessions ask of the driver.
@@ -78,6 +78,15 @@ pub(super) struct Outbox {
     pub(super) futures: Vec<InputFuture>,
     /// How many callers have been given a result.
     pub(super) woken: usize,
+}
+
+impl Outbox {
+    /// Gives a caller its result, and counts it as woken unless it has gone.
+    pub(super) fn reply<T>(&mut self, caller: oneshot::Sender<T>, result: T) {
+        if caller.send(result).is_ok() {
+            self.woken += 1;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -98,6 +107,7 @@ impl SessionTable {
     pub(super) fn deliver(&mut self, id: u64, input: SessionInput) {
         let Some((session, timer)) = self.sessions.get_mut(&id) else { return };
         if matches!(input, SessionInput::Time) {
+            // `expire` has already removed the entry from `timers`.
             *timer = None;
         }
         // A user's recorder or subscriber runs in here. Its panic must not end the other leases.
@@ -105,11 +115,15 @@ impl SessionTable {
         let is_over = handled.is_err() || session.is_over();
         let deadline = if is_over { None } else { session.deadline() };
         // Reuse the timer when the deadline moves later, because most locks are released before it fires.
-        if timer.is_none_or(|at| deadline.is_none_or(|deadline| deadline < at)) {
-            if let Some(at) = std::mem::replace(timer, deadline) {
+        let keeps_timer = matches!((*timer, deadline), (Some(at), Some(deadline)) if at <= deadline);
+        if !keeps_timer {
+            if let Some(at) = *timer {
                 self.timers.remove(&(at, id));
             }
-            self.timers.extend(deadline.map(|at| (at, id)));
+            if let Some(at) = deadline {
+                self.timers.insert((at, id));
+            }
+            *timer = deadline;
         }
         if is_over {
             self.sessions.remove(&id);
@@ -117,8 +131,10 @@ impl SessionTable {
     }
 
     pub(super) fn node_returned(&mut self, node: NodeId) {
-        let all: Vec<_> = self.sessions.keys().copied().collect();
-        all.into_iter().for_each(|id| self.deliver(id, SessionInput::NodeReturned(node)));
+        let ids: Vec<_> = self.sessions.keys().copied().collect();
+        for id in ids {
+            self.deliver(id, SessionInput::NodeReturned(node));
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
@@ -128,7 +144,8 @@ impl SessionTable {
     /// Wakes the sessions whose deadline has passed.
     pub(super) fn expire(&mut self, now: Timestamp) {
         let later = self.timers.split_off(&(now, u64::MAX));
-        for (_, id) in std::mem::replace(&mut self.timers, later) {
+        let due = std::mem::replace(&mut self.timers, later);
+        for (_, id) in due {
             self.deliver(id, SessionInput::Time);
         }
     }

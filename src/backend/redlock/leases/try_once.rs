@@ -14,7 +14,7 @@ use crate::lease::LeaseHandle;
 use crate::lease::error::AcquireError;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::wait::split::{Connections, Next, Shortfall, Sighting, TryOnce, Votes};
-use crate::proto::{NodeSet, Owner};
+use crate::proto::{NodeSet, Owner, Timestamp};
 
 impl Redlock {
     pub(crate) async fn try_once(&self, options: &AcquireOptions) -> Result<LeaseHandle, AcquireError> {
@@ -36,27 +36,12 @@ impl Redlock {
             };
             let (report, skipped) = match error {
                 AcquireError::Contended { report, .. } => (report, NodeSet::EMPTY),
-                AcquireError::NoQuorum { ref report, .. }
-                    if connections.were_dead(
-                        attempts,
-                        broken_connections(report),
-                        self.cluster.is_setting_up(),
-                    ) =>
-                {
-                    continue;
-                }
                 AcquireError::NoQuorum { ref report, .. } => {
-                    let silent = report.nodes_with(&NodeAnswer::Silent);
-                    let warming = silent
-                        .iter()
-                        .filter(|id| self.cluster.nodes[id.index()].link.advanced_since(started));
-                    let votes = Votes {
-                        granted: report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })),
-                        taken: report.count(|answer| matches!(answer, NodeAnswer::Taken { .. })),
-                        silent,
-                        warming: warming.collect(),
-                    };
-                    match votes.judge(quorum, attempts) {
+                    let broken = broken_connections(report);
+                    if connections.were_dead(attempts, broken, self.cluster.is_setting_up()) {
+                        continue;
+                    }
+                    match self.votes(report, started).judge(quorum, attempts) {
                         Shortfall::Final => return Err(error),
                         Shortfall::Split { skipped } => (report.clone(), skipped),
                         Shortfall::Slow { skipped } => {
@@ -68,6 +53,7 @@ impl Redlock {
                 }
                 _ => return Err(error),
             };
+            // The attempt has met a holder or a split vote. Read the keys until they show which.
             loop {
                 let (seen, round_trip) = self.read_keys(&options.lock_name, &owners, skipped).await;
                 let lock_name = options.lock_name.clone();
@@ -84,20 +70,34 @@ impl Redlock {
                         });
                     }
                     Next::Blocked => {
-                        let error = AcquireError::NoQuorum {
+                        return Err(AcquireError::NoQuorum {
                             resource: lock_name,
                             needed,
                             nodes,
                             waited,
                             attempts,
                             report,
-                        };
-                        return Err(error);
+                        });
                     }
                     Next::Read(pause) => clock.sleep(pause).await,
-                    Next::Attempt(pause) => break clock.sleep(pause).await,
+                    Next::Attempt(pause) => {
+                        clock.sleep(pause).await;
+                        break;
+                    }
                 }
             }
+        }
+    }
+
+    /// Counts the answers to an attempt without a quorum, for a call that began at `started`.
+    fn votes(&self, report: &Report, started: Timestamp) -> Votes {
+        let silent = report.nodes_with(&NodeAnswer::Silent);
+        let warming = silent.iter().filter(|id| self.cluster.nodes[id.index()].link.advanced_since(started));
+        Votes {
+            granted: report.count(|answer| matches!(answer, NodeAnswer::Granted { .. })),
+            taken: report.count(|answer| matches!(answer, NodeAnswer::Taken { .. })),
+            silent,
+            warming: warming.collect(),
         }
     }
 
@@ -105,7 +105,7 @@ impl Redlock {
     fn read_keys<'a>(
         &'a self,
         lock_name: &'a str,
-        own: &'a [Owner],
+        own_values: &'a [Owner],
         skipped: NodeSet,
     ) -> BoxFuture<'a, (Vec<Sighting>, Duration)> {
         Box::pin(async move {
@@ -126,10 +126,12 @@ impl Redlock {
                 if answers <= quorum.needed() {
                     round_trip = cluster.clock.now().since(started);
                 }
+                let is_own = |value: &[u8]| own_values.iter().any(|own| own.to_string().as_bytes() == value);
                 seen[id.index()] = match value {
-                    Some(value) if own.iter().any(|own| own.to_string().as_bytes() == value) => Sighting::Own,
+                    Some(value) if is_own(&value) => Sighting::Own,
                     Some(value) => Sighting::Other(normalized_owner(&value)),
                     None if votes => Sighting::Free,
+                    // A node without a vote may have lost a holder's key.
                     None => Sighting::Unknown,
                 };
             }
@@ -145,13 +147,23 @@ fn broken_connections(report: &Report) -> usize {
 /// The value of a lock key, and whether the node votes.
 async fn read_key(node: Arc<Node>, key: String) -> Result<(Option<Vec<u8>>, bool), NodeError> {
     let layout = &node.context.layout;
-    let vote = || node.query::<(Option<String>,)>(("HMGET", &layout.record, "vote"));
-    try_join(node.query(("GET", key)), async { Ok(!layout.is_fenced || vote().await?.0.is_some()) }).await
+    let votes = async {
+        // Classic locks need no vote.
+        if !layout.is_fenced {
+            return Ok(true);
+        }
+        let (vote,) = node.query::<(Option<String>,)>(("HMGET", &layout.record, "vote")).await?;
+        Ok(vote.is_some())
+    };
+    try_join(node.query(("GET", key)), votes).await
 }
 
 /// The converted form of an owner value. During an upgrade from 0.3.0, the keys of one lease can have either
 /// form, and must compare as equal.
 fn normalized_owner(value: &[u8]) -> Vec<u8> {
     let owner = std::str::from_utf8(value).ok().and_then(|value| value.parse::<Owner>().ok());
-    owner.map_or_else(|| value.to_vec(), |owner| owner.converted().to_string().into_bytes())
+    match owner {
+        Some(owner) => owner.converted().to_string().into_bytes(),
+        None => value.to_vec(),
+    }
 }
