@@ -124,27 +124,33 @@ impl<'a> UpdateDriver<'a> {
             let UpdateLog { memory, key, strategy } = self.steps.log;
             // Skip the queue in a nested update, and outside a Tokio runtime: waiting needs Tokio's timers,
             // and an update without conflicts must work without them.
-            if COMPUTING.try_with(|_| ()).is_ok() || tokio::runtime::Handle::try_current().is_err() {
+            let is_nested = COMPUTING.try_with(|_| ()).is_ok();
+            if is_nested || tokio::runtime::Handle::try_current().is_err() {
                 return;
             }
             let entry = memory.queues.join(key, strategy, &*memory.clock);
             let is_first = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
-            self.time_queued = entry.lock_wait().filter(|_| self.steps.machine.step() == Step::Acquire);
+            let lock_wait = entry.lock_wait();
+            if self.steps.machine.step() == Step::Acquire {
+                self.time_queued = lock_wait;
+            }
             // Recreate the machine, because the adaptive strategy may have started or stopped locking this
             // key during the wait.
             self.steps.machine = machine(memory, key, strategy);
-            if !is_first && memory.limits.rule.is_none() && memory.locks.is_some() {
-                entry.lock_if_stalled(&mut self.steps.machine);
+            if !is_first {
+                // The update leaves the queue. Only the default rule lets a stall make it take the lock.
+                if memory.limits.rule.is_none() && memory.locks.is_some() {
+                    entry.lock_if_stalled(&mut self.steps.machine);
+                }
+                return;
             }
-            self.queue_entry = is_first.then_some(entry);
-            if let Some(queue_entry) = &self.queue_entry {
-                // An idempotent update inherits no value, because it needs its own read step to look for its
-                // earlier write.
-                let accepts_value = !self.steps.is_idempotent();
-                let Inheritance { value, lease } = queue_entry.begin(&mut self.steps.machine, accepts_value);
-                self.value = value;
-                self.lease = lease;
-            }
+            let entry = self.queue_entry.insert(entry);
+            // An idempotent update inherits no value, because it needs its own read step to look for its
+            // earlier write.
+            let accepts_value = !self.steps.is_idempotent();
+            let Inheritance { value, lease } = entry.begin(&mut self.steps.machine, accepts_value);
+            self.value = value;
+            self.lease = lease;
         })
     }
 
@@ -152,25 +158,28 @@ impl<'a> UpdateDriver<'a> {
     /// caller to drop.
     fn advance_queue(&mut self) -> Option<QueueEntry<'a>> {
         let queue_entry = self.queue_entry.as_ref()?;
-        let is_known = if self.revision.keeps_value() {
+        let knows_stored_value = if self.revision.keeps_value() {
             self.has_input_copy
         } else {
             !self.revision.may_expire_at_once()
         };
+        let holds_lease = self.lease.as_ref().is_some_and(|lease| lease.guard.is_held());
+        let next_needs_lock =
+            || queue_entry.next_strategy().is_some_and(|next| self.memory.locks_first(self.key, next));
         let usable = Handover {
             // An idempotent update passes on no value: the store may have confirmed the write of another call
             // with the same idempotency key, whose value can differ.
-            value: is_known && !self.steps.is_idempotent(),
-            lease: self.lease.as_ref().is_some_and(|lease| lease.guard.is_held())
-                && queue_entry.next_strategy().is_some_and(|next| self.memory.locks_first(self.key, next)),
+            value: knows_stored_value && !self.steps.is_idempotent(),
+            lease: holds_lease && next_needs_lock(),
         };
         let is_decided = queue_entry.advance(&mut self.steps.machine, usable, |handover| Inheritance {
             value: self.revision.take_value(self.value.take()),
-            lease: self.lease.take_if(|_| handover.lease),
+            lease: if handover.lease { self.lease.take() } else { None },
         });
-        self.queue_entry.take_if(|_| is_decided)
+        if is_decided { self.queue_entry.take() } else { None }
     }
 
+    /// The function's argument. It is copied only if another update is waiting, and may inherit it.
     fn input(&mut self) -> Option<Vec<u8>> {
         self.has_input_copy =
             self.queue_entry.as_ref().is_some_and(|queue_entry| queue_entry.next_strategy().is_some());
@@ -191,7 +200,8 @@ impl<'a> UpdateDriver<'a> {
             }
         };
         let reserving = self.lease.as_mut().map(|lease| lease.keep_reserved(&*self.memory.clock, &computed));
-        join(OptionFuture::from(reserving), computing).await.1
+        let (_, result) = join(OptionFuture::from(reserving), computing).await;
+        result
     }
 
     /// Performs steps until the update ends, or needs the work to run. Boxed, so that callers do not
@@ -235,8 +245,10 @@ impl<'a> UpdateDriver<'a> {
 
     /// Completes when the lease ends, if that cancels the current step.
     fn interrupted(&self) -> impl Future<Output = ()> + Send + use<> {
-        let lease = self.lease.as_ref().filter(|_| self.steps.machine.step().ends_with_lease());
-        let lease = lease.map(|lease| lease.guard.lease().clone());
+        let lease = match &self.lease {
+            Some(lease) if self.steps.machine.step().ends_with_lease() => Some(lease.guard.lease().clone()),
+            _ => None,
+        };
         async move {
             match lease {
                 Some(lease) => _ = lease.lost().await,
@@ -266,26 +278,31 @@ impl<'a> UpdateDriver<'a> {
         let memory = self.memory;
         let conflicts = self.steps.machine.conflicts();
         let locks = memory.locks.as_ref().ok_or(UpdateError::NoLocks)?;
-        let locks_later = match memory.limits.rule {
+        // Under the default rule, later updates of the key lock only after a slow function.
+        let later_updates_lock = match memory.limits.rule {
             Some(_) => conflicts > 0,
             None => self.steps.machine.later_start() == Some(Start::Locked),
         };
-        if self.conflicts_before_lock.is_none() && locks_later {
-            memory.locked_keys.insert(self.key);
+        if self.conflicts_before_lock.is_none() {
+            if later_updates_lock {
+                memory.locked_keys.insert(self.key);
+            }
+            self.conflicts_before_lock = Some(conflicts);
         }
-        self.conflicts_before_lock.get_or_insert(conflicts);
         let guard = self.lock(locks, &memory.lock_of(locks, self.key)).await?;
-        Ok(Event::Acquired(self.lease.insert(KeyLease::new(guard, &memory.store, self.key)).guard.token()))
+        let lease = self.lease.insert(KeyLease::new(guard, &memory.store, self.key));
+        Ok(Event::Acquired(lease.guard.token()))
     }
 
     /// The update that this one must wait for before it locks. Only a store that has used up its time is an error.
     async fn priority_holder(&mut self) -> Result<Option<Entry>, StoreError> {
         let SharedMemory { store, clock, .. } = self.memory;
+        let Some(priority) = &self.priority else { return Ok(None) };
         // The write whose conflict has led to the lock has just checked for a priority.
         let is_checked = self.steps.machine.conflicts() > 0 && self.steps.machine.leases_lost() == 0;
-        let Some(priority) = self.priority.as_ref().filter(|_| !is_checked && !is_under_lock()) else {
+        if is_checked || is_under_lock() {
             return Ok(None);
-        };
+        }
         let sent_at = clock.now();
         match priority.holder(&**store).await {
             Err(_) if self.steps.has_time_after(sent_at, false) => Ok(None),
@@ -308,6 +325,7 @@ impl<'a> UpdateDriver<'a> {
         // A priority is rare, so the check shares the round trip of the first attempt.
         let (mut attempt, holder) = join(lock().try_acquire(), self.priority_holder()).await;
         if let Some(holder) = holder? {
+            // The update with priority goes first, even if this one has already got the lock.
             if let Ok(guard) = attempt {
                 guard.release().await;
             }
@@ -320,10 +338,10 @@ impl<'a> UpdateDriver<'a> {
             Err(error) if error.is_retryable() => {}
             acquired => return Ok(acquired?),
         }
-        let time_queued =
-            self.time_queued.filter(|_| self.steps.machine.leases_lost() == 0).unwrap_or_default();
-        let mut acquired =
-            lock().timeout(self.memory.limits.lock_timeout.saturating_sub(time_queued)).acquire().await;
+        let is_first_lease = self.steps.machine.leases_lost() == 0;
+        let time_queued = if is_first_lease { self.time_queued.unwrap_or_default() } else { Duration::ZERO };
+        let timeout = self.memory.limits.lock_timeout.saturating_sub(time_queued);
+        let mut acquired = lock().timeout(timeout).acquire().await;
         if let Err(AcquireError::Contended { waited, .. } | AcquireError::NoQuorum { waited, .. }) =
             &mut acquired
         {
@@ -333,9 +351,13 @@ impl<'a> UpdateDriver<'a> {
     }
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
-        let read = match OptionFuture::from(self.lease.as_mut().map(KeyLease::read)).await.flatten() {
-            Some(read) => self.on_read_reply(read),
-            None => self.fetch().await,
+        let read = if let Some(lease) = &mut self.lease
+            && let Some(reply) = lease.read().await
+        {
+            self.on_read_reply(reply)
+        } else {
+            // Without a lease, or under a classic lock, there is no fence.
+            self.fetch().await
         };
         // Look for an earlier write even if the claim is stale, because the update may have been applied
         // before the claim ended.
@@ -366,15 +388,18 @@ impl<'a> UpdateDriver<'a> {
 
     async fn write(&mut self, expected: u64) -> Result<Event, UpdateError> {
         let put = self.revision.put(self.key).expecting(expected);
-        let put =
-            self.lease.as_ref().and_then(KeyLease::fence).map_or(put.yielding(), |fence| put.under(fence));
-        let check =
-            self.priority.as_ref().filter(|_| put.yields && self.lease.is_none()).map(Priority::check);
+        let put = match self.lease.as_ref().and_then(KeyLease::fence) {
+            Some(fence) => put.under(fence),
+            None => put.yielding(),
+        };
+        // A write under a lease does not wait for a priority.
+        let check = if self.lease.is_none() { self.priority.as_ref().map(Priority::check) } else { None };
         let puts = [check.as_slice(), &[put]].concat();
         let main = puts.len() - 1;
         let (index, written) = self.steps.commit(&puts, main).await?;
         if index != main {
-            // Only a lock holder can make an update fail.
+            // Another update has the priority. After the timeout this one ignores it, because only a lock
+            // holder can make an update fail.
             if self.steps.has_yielded_too_long() {
                 self.priority = None;
                 self.steps.stop_yielding();
@@ -388,7 +413,9 @@ impl<'a> UpdateDriver<'a> {
     }
 
     fn forget_reservation(&mut self) {
-        self.lease.iter_mut().for_each(KeyLease::forget_reservation);
+        if let Some(lease) = &mut self.lease {
+            lease.forget_reservation();
+        }
     }
 
     /// Drops the queue entry as soon as the release is under way, so that the next update's acquisition
@@ -404,7 +431,8 @@ impl<'a> UpdateDriver<'a> {
         if self.steps.log.strategy != Strategy::Adaptive {
             return;
         }
-        if limits.rule.is_none() && self.steps.machine.later_start() == Some(Start::Unlocked) {
+        let was_quick = self.steps.machine.later_start() == Some(Start::Unlocked);
+        if limits.rule.is_none() && was_quick {
             locked_keys.remove(self.key);
         } else if let Some(before) = self.conflicts_before_lock {
             let uncontended = !self.waited && self.steps.machine.conflicts() == before;

@@ -92,7 +92,8 @@ impl Idempotency {
     /// # Errors
     /// After [`StoreError::Unknown`], call it again with the same arguments.
     pub async fn commit(&self, store: &dyn Store, put: Put<'_>) -> Result<KeyedWrite, StoreError> {
-        Ok(self.commit_all(store, put, &[]).await?.1)
+        let (_, written) = self.commit_all(store, put, &[]).await?;
+        Ok(written)
     }
 
     /// For the HTTP and MCP servers. A store with transactions also applies `others`. The index is 0 if the answer
@@ -105,7 +106,8 @@ impl Idempotency {
         others: &[Put<'_>],
     ) -> Result<(usize, KeyedWrite), StoreError> {
         if !store.capabilities().transactions {
-            return Ok((0, self.interpret(store.commit(&[put], self.operation_id()).await?)));
+            let committed = store.commit(&[put], self.operation_id()).await?;
+            return Ok((0, self.interpret(committed)));
         }
         let request = self.request.as_bytes();
         let puts: Vec<_> = others.iter().chain([&put]).map(|put| put.receipt(request).stamped()).collect();
@@ -178,10 +180,11 @@ impl Idempotency {
     /// Interprets the digest and the version that an earlier write has recorded.
     fn compare(&self, recorded: &[u8]) -> Option<KeyedWrite> {
         let (request, version) = recorded.split_last_chunk()?;
-        Some(match request == self.request.as_bytes() {
-            true => KeyedWrite::Applied { version: u64::from_be_bytes(*version) },
-            false => KeyedWrite::Reused,
-        })
+        if request == self.request.as_bytes() {
+            Some(KeyedWrite::Applied { version: u64::from_be_bytes(*version) })
+        } else {
+            Some(KeyedWrite::Reused)
+        }
     }
 }
 

@@ -82,9 +82,11 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
     where
         F: Future<Output = Result<T, E>>,
     {
+        // The update returns no value, so each run leaves its result here.
         let latest = &Mutex::new(None);
         let updated = self.update_bytes(|old| {
-            let working = old.map(|bytes| self.decode_whole::<E>(&bytes)).transpose().map(&mut work);
+            let decoded = old.map(|bytes| self.decode_whole::<E>(&bytes)).transpose();
+            let working = decoded.map(&mut work);
             async move {
                 let new = working?.await.map_err(UpdateError::Work)?;
                 let bytes = serde_json::to_vec(&new).map_err(|error| self.json_error::<E>(error))?;
@@ -94,7 +96,7 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
                 Ok::<_, UpdateError<E>>(bytes)
             }
         });
-        updated.await.map_err(|error| error.split_as::<E>().unwrap_or_else(|outer| outer))?;
+        updated.await.map_err(UpdateError::unnest)?;
         let written = latest.lock().unwrap_or_else(PoisonError::into_inner).take();
         Ok(written.expect("an update writes the result of its last run"))
     }

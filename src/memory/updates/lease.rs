@@ -46,7 +46,8 @@ impl KeyLease {
 
     /// Reads the key under the fence, and reserves it. `None` for a classic lock.
     pub(super) async fn read(&mut self) -> Option<Result<Read<Entry>, StoreError>> {
-        Some(self.reservation.as_mut()?.read(reservation_ttl(&self.guard)).await)
+        let reservation = self.reservation.as_mut()?;
+        Some(reservation.read(reservation_ttl(&self.guard)).await)
     }
 
     /// Keeps the key reserved until `computed` is cancelled. A failed renewal can only cost a conflict.
@@ -66,6 +67,7 @@ impl KeyLease {
                 () = clock.sleep(pause) => *is_active = true,
             }
             let ttl = reservation_ttl(&self.guard);
+            // Only a renewal adds the notice for the overview, so a short update writes none.
             let noting = OptionFuture::from(
                 was_active.then(|| Priority::note_reservation(&**store, key, ttl).boxed()),
             );
@@ -107,10 +109,13 @@ impl Reservation {
     /// Reads the key under the fence, and reserves it for `ttl`.
     pub(super) async fn read(&mut self, ttl: Duration) -> Result<Read<Entry>, StoreError> {
         let Self { store, key, fence, is_active } = self;
+        let was_active = *is_active;
         // Set first, because the read may be cancelled after it has taken effect.
-        let was_active = std::mem::replace(is_active, store.capabilities().transactions);
+        *is_active = store.capabilities().transactions;
         let read = store.fetch(key, Fetch::default().under(fence).reserving(ttl)).await;
-        *is_active &= was_active || read.is_ok();
+        if read.is_err() && !was_active {
+            *is_active = false;
+        }
         read
     }
 

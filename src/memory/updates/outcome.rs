@@ -171,6 +171,15 @@ impl<E> UpdateError<E> {
     }
 }
 
+impl<E> UpdateError<UpdateError<E>> {
+    /// Removes one level from the error of an update whose work itself fails with an [`UpdateError`].
+    pub(super) fn unnest(self) -> UpdateError<E> {
+        match self.split_as() {
+            Ok(error) | Err(error) => error,
+        }
+    }
+}
+
 impl UpdateError {
     /// The error of an update whose write stays in doubt. It wraps this last error, whose message may say "nothing
     /// was done", which is true only of the last request.

@@ -51,9 +51,11 @@ pub struct Priority {
 impl Priority {
     /// `None` if the store has no transactions, and so no priorities.
     pub fn of(store: &dyn Store, key: &str) -> Option<Self> {
-        let record =
-            || format!("{RESERVED}{FOLDER}{}", Uuid::new_v5(&DIGEST_NAMESPACE, key.as_bytes()).simple());
-        store.capabilities().transactions.then(|| Self { record: record() })
+        if !store.capabilities().transactions {
+            return None;
+        }
+        let digest = Uuid::new_v5(&DIGEST_NAMESPACE, key.as_bytes()).simple();
+        Some(Self { record: format!("{RESERVED}{FOLDER}{digest}") })
     }
 
     /// A put that conflicts while an update has the priority. The conflict's value is that update's name. Unlike
@@ -97,6 +99,7 @@ impl Priority {
             match records.write(length, &unreserved).await? {
                 Committed::Applied { .. } => return Ok(Ok(())),
                 Committed::Reserved { .. } => return Ok(Err(Obstacle::Reservation)),
+                // The priority is free or this update's own, so only the expected version was wrong.
                 Committed::Conflict { version, value, .. }
                     if version == 0 || value.as_deref() == Some(name) =>
                 {
@@ -134,8 +137,10 @@ impl Priority {
         max_hold: Duration,
     ) -> Result<bool, StoreError> {
         let Some(mut records) = Records::of(store, keys, name) else { return Ok(false) };
-        let length = length.min(max_hold.saturating_sub(records.read_own().await?));
-        if length.is_zero() || records.versions.contains(&0) {
+        let held = records.read_own().await?;
+        let length = length.min(max_hold.saturating_sub(held));
+        let has_all = !records.versions.contains(&0);
+        if length.is_zero() || !has_all {
             return Ok(false);
         }
         Ok(matches!(records.write(length, &[]).await?, Committed::Applied { .. }))
@@ -158,13 +163,18 @@ impl Priority {
         loop {
             let mut ends = Vec::new();
             for priority in priorities {
-                let own = priority.holder(store).await?.filter(|holder| holder.value == name);
-                ends.extend(own.map(|own| priority.end(own.version)));
+                if let Some(holder) = priority.holder(store).await?
+                    && holder.value == name
+                {
+                    ends.push(priority.end(holder.version));
+                }
             }
+            if ends.is_empty() {
+                return Ok(());
+            }
+            let committed = store.commit(&ends, new_operation()).await?;
             // A renewal that was in flight causes a conflict.
-            if ends.is_empty()
-                || !matches!(store.commit(&ends, new_operation()).await?, Committed::Conflict { .. })
-            {
+            if !matches!(committed, Committed::Conflict { .. }) {
                 return Ok(());
             }
         }
@@ -195,8 +205,13 @@ impl Priority {
         let left = || wait.saturating_sub(waited());
         let mut current = Some(found.value.clone());
         while delays_lock(&found.value, current.as_ref(), left()) {
-            clock.sleep(waited().clamp(FIRST_PAUSE, MAX_PAUSE).min(left())).await;
-            current = self.holder(store).await.ok().flatten().map(|holder| holder.value);
+            // Each pause is as long as the wait so far, so the pauses double up to their limit.
+            let pause = waited().clamp(FIRST_PAUSE, MAX_PAUSE).min(left());
+            clock.sleep(pause).await;
+            current = match self.holder(store).await {
+                Ok(Some(holder)) => Some(holder.value),
+                Ok(None) | Err(_) => None,
+            };
         }
         current.as_ref() != Some(&found.value)
     }
@@ -246,10 +261,17 @@ impl<'a> Records<'a> {
     async fn read_own(&mut self) -> Result<Duration, StoreError> {
         let mut held = Duration::ZERO;
         for (priority, version) in self.priorities.iter().zip(&mut self.versions) {
-            let own = priority.holder(self.store).await?.filter(|holder| holder.value == self.name);
-            *version = own.as_ref().map_or(0, |own| own.version);
-            let age = own.and_then(|own| own.updated_at?.duration_since(own.created_at?).ok());
-            held = held.max(age.unwrap_or_default());
+            match priority.holder(self.store).await? {
+                Some(own) if own.value == self.name => {
+                    *version = own.version;
+                    if let Some(taken_at) = own.created_at
+                        && let Some(renewed_at) = own.updated_at
+                    {
+                        held = held.max(renewed_at.duration_since(taken_at).unwrap_or_default());
+                    }
+                }
+                _ => *version = 0,
+            }
         }
         Ok(held)
     }

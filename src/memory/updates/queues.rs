@@ -76,7 +76,10 @@ impl QueueEntry<'_> {
 
     /// The strategy of the update that is second in the queue.
     pub(super) fn next_strategy(&self) -> Option<Strategy> {
-        self.queue(|queue| Some(queue.waiters.get(&queue.machine.second()?)?.0))
+        self.queue(|queue| {
+            let second = queue.machine.second()?;
+            queue.waiters.get(&second).map(|(strategy, _)| *strategy)
+        })
     }
 
     /// Waits until this entry is first. Returns false if the update must proceed outside the queue.
@@ -112,10 +115,18 @@ impl QueueEntry<'_> {
     /// See [`Queue::begin`].
     pub(super) fn begin(&self, update: &mut Update, accepts_value: bool) -> Inheritance {
         let now = self.clock.now();
-        let (inherited, Inheritance { value, lease }) = self.queue(|queue| {
-            (queue.machine.begin(update, accepts_value, now), std::mem::take(&mut queue.inheritance))
+        let (inherited, mut inheritance) = self.queue(|queue| {
+            let inherited = queue.machine.begin(update, accepts_value, now);
+            (inherited, std::mem::take(&mut queue.inheritance))
         });
-        Inheritance { value: value.filter(|_| inherited.value), lease: lease.filter(|_| inherited.lease) }
+        if !inherited.value {
+            inheritance.value = None;
+        }
+        if !inherited.lease {
+            // This releases the lease, and so must happen after the queues are unlocked.
+            inheritance.lease = None;
+        }
+        inheritance
     }
 
     /// See [`Queue::advance`]. Returns whether the outcome is decided.
@@ -127,15 +138,16 @@ impl QueueEntry<'_> {
     ) -> bool {
         let now = self.clock.now();
         let handover = self.queue(|queue| {
-            queue
-                .machine
-                .advance(update, usable, now)
-                .inspect(|handover| queue.inheritance = inheritance(*handover))
+            let handover = queue.machine.advance(update, usable, now)?;
+            queue.inheritance = inheritance(handover);
+            Some(handover)
         });
-        if handover.is_some_and(|handover| handover.lease) && !update.has_inherited_lease() {
+        let Some(handover) = handover else { return false };
+        // An inherited lease already has the timer of its first handover.
+        if handover.lease && !update.has_inherited_lease() {
             self.expire_at(now + Limits::DEFAULT.lease_age);
         }
-        handover.is_some()
+        true
     }
 
     /// Releases a lease that no update has inherited by `time`; see [`Queue::expire`]. One timer covers all
@@ -146,9 +158,12 @@ impl QueueEntry<'_> {
         let timer = self.clock.sleep(time.since(self.clock.now()));
         tokio::spawn(async move {
             timer.await;
-            let expire =
-                |queue: &mut KeyQueue| queue.inheritance.lease.take_if(|_| queue.machine.expire(time));
-            let _released = queues.0.lock().get_mut(&key).and_then(expire);
+            let take_expired = |queue: &mut KeyQueue| {
+                let has_expired = queue.inheritance.lease.is_some() && queue.machine.expire(time);
+                if has_expired { queue.inheritance.lease.take() } else { None }
+            };
+            // The binding keeps the lease until the queues are unlocked.
+            let _released = queues.0.lock().get_mut(&key).and_then(take_expired);
         });
     }
 }
@@ -161,7 +176,7 @@ impl Drop for QueueEntry<'_> {
         queue.waiters.remove(&self.ticket);
         let first = queue.machine.first().and_then(|first| queue.waiters.get(&first));
         let wakeup = first.map(|(_, wakeup)| Arc::clone(wakeup));
-        let _ended = wakeup.is_none().then(|| queues.remove(self.key));
+        let _empty_queue = if wakeup.is_none() { queues.remove(self.key) } else { None };
         // Unlock first: waking a task, or dropping a lease that was not inherited, can run the caller's code.
         drop(queues);
         if let Some(wakeup) = wakeup {

@@ -61,12 +61,14 @@ pub(in crate::memory) async fn commit(
         match store.commit(&all, operation_id).await? {
             Committed::Conflict { index, version, value } if index < receipts.len() => {
                 match rules::stored_status(value.as_deref(), &receipts[index].0.attempt) {
+                    // The receipt exists but does not decide this attempt, so try again to overwrite it.
                     Status::Open => all[index].expected = Some(version),
                     Status::Decided => return Ok(Reply::Decided(index, value.unwrap_or_default())),
                     Status::Cancelled => return Ok(Reply::Cancelled),
                 }
             }
             committed => {
+                // A store compares tokens before versions, so this refusal says nothing about the receipts.
                 if let Committed::Fenced { seen, .. } = committed
                     && rules::may_hide_outcome(Refusal::Fenced(seen))
                     && let Some(decided) = first_outcome(store, receipts).await?
@@ -100,6 +102,14 @@ pub(in crate::memory) enum Earlier {
     Decided(Vec<u8>),
 }
 
+/// The result of [`Receipt::find`].
+enum Finding {
+    /// An earlier copy has taken effect.
+    Earlier(Earlier),
+    /// None has. The receipt has this version and value.
+    Undecided { version: u64, value: Vec<u8> },
+}
+
 /// How the store recognizes the write of a value: by its operation ID, at its receipt or at this key.
 pub(in crate::memory) type ValueWrite<'a> = (Operation, &'a str);
 
@@ -110,7 +120,10 @@ impl Receipt {
         store: &dyn Store,
         write: Option<ValueWrite<'_>>,
     ) -> Result<Option<Earlier>, StoreError> {
-        Ok(self.find(store, write).await?.err())
+        match self.find(store, write).await? {
+            Finding::Earlier(earlier) => Ok(Some(earlier)),
+            Finding::Undecided { .. } => Ok(None),
+        }
     }
 
     /// Like [`recall`](Self::recall), but after `None` the store refuses every copy of this attempt.
@@ -121,40 +134,39 @@ impl Receipt {
     ) -> Result<Option<Earlier>, StoreError> {
         loop {
             let (version, value) = match self.find(store, write).await? {
-                Ok(undecided) => undecided,
-                Err(earlier) => return Ok(Some(earlier)),
+                Finding::Undecided { version, value } => (version, value),
+                Finding::Earlier(earlier) => return Ok(Some(earlier)),
             };
             if !store.capabilities().transactions || rules::status(&value, &self.attempt) != Status::Open {
                 return Ok(None);
             }
             let cancelled = rules::cancel(&value, &self.attempt);
-            if let Committed::Applied { .. } =
-                store.commit(&[self.put(&cancelled, version)], new_operation()).await?
-            {
+            let committed = store.commit(&[self.put(&cancelled, version)], new_operation()).await?;
+            // After a conflict, look again: a copy of the request may have been applied meanwhile.
+            if let Committed::Applied { .. } = committed {
                 return Ok(None);
             }
         }
     }
 
-    /// Returns the receipt's version and value, unless an earlier copy has taken effect.
-    async fn find(
-        &self,
-        store: &dyn Store,
-        write: Option<ValueWrite<'_>>,
-    ) -> Result<Result<(u64, Vec<u8>), Earlier>, StoreError> {
+    /// Asks the store about earlier copies, by a commit that [cannot be applied](UNREACHABLE_VERSION).
+    async fn find(&self, store: &dyn Store, write: Option<ValueWrite<'_>>) -> Result<Finding, StoreError> {
         let (operation_id, value_key) = write.unzip();
         let receipt_key = store.capabilities().transactions.then_some(self.key.as_str());
         let keys = receipt_key.into_iter().chain(value_key);
         let probes: Vec<_> = keys.map(|key| Put::remove(key).expecting(UNREACHABLE_VERSION)).collect();
         Ok(match store.commit(&probes, operation_id.unwrap_or_else(new_operation)).await? {
             Committed::Conflict { version, value, .. } => {
-                let value = value.filter(|_| receipt_key.is_some());
-                match rules::stored_status(value.as_deref(), &self.attempt) {
-                    Status::Decided => Err(Earlier::Decided(value.unwrap_or_default())),
-                    Status::Open | Status::Cancelled => Ok((version, value.unwrap_or_default())),
+                // Without transactions there is no receipt, and the conflict has the value of the key itself.
+                let stored = if receipt_key.is_some() { value } else { None };
+                let status = rules::stored_status(stored.as_deref(), &self.attempt);
+                let value = stored.unwrap_or_default();
+                match status {
+                    Status::Decided => Finding::Earlier(Earlier::Decided(value)),
+                    Status::Open | Status::Cancelled => Finding::Undecided { version, value },
                 }
             }
-            replay => Err(Earlier::Replayed(replay)),
+            replay => Finding::Earlier(Earlier::Replayed(replay)),
         })
     }
 

@@ -24,7 +24,8 @@ impl ResendBudget {
     /// write that goes unanswered is always resent, because only that can reveal its outcome.
     pub(in crate::memory) fn allows_resend(&mut self, elapsed: Duration, unanswered_write: bool) -> bool {
         self.remaining = self.remaining.saturating_sub(elapsed);
-        let is_first = unanswered_write && !std::mem::replace(&mut self.in_doubt, true);
+        let is_first = unanswered_write && !self.in_doubt;
+        self.in_doubt |= unanswered_write;
         is_first || !self.remaining.is_zero()
     }
 }

@@ -103,15 +103,21 @@ impl<'a> Steps<'a> {
         puts: &[Put<'_>],
         main: usize,
     ) -> Result<(usize, KeyedWrite), StoreError> {
-        self.write.first_sent_at.get_or_insert_with(|| self.memory.clock.now());
+        if self.write.first_sent_at.is_none() {
+            self.write.first_sent_at = Some(self.memory.clock.now());
+        }
         let store = &*self.memory.store;
         let Some(idempotency) = self.idempotency else {
             let committed = store.commit(puts, self.operation_id).await?;
-            let index = committed.refusing_put(puts.len()).checked_sub(1).unwrap_or(main);
+            let index = match committed.refusing_put(puts.len()) {
+                0 => main,
+                number => number - 1,
+            };
             return Ok((index, KeyedWrite::of(committed)));
         };
         let others = [&puts[..main], &puts[main + 1..]].concat();
         let (number, written) = idempotency.commit_all(store, puts[main], &others).await?;
+        // `number` counts `others` from 1, and they lack the put at `main`.
         let index = match number {
             0 => main,
             _ if number <= main => number - 1,
@@ -134,7 +140,8 @@ impl<'a> Steps<'a> {
     /// Counts from the first call for the current write.
     pub(super) fn has_yielded_too_long(&mut self) -> bool {
         let now = self.memory.clock.now();
-        now.since(*self.write.yielding_since.get_or_insert(now)) >= self.memory.limits.lock_timeout
+        let yielding_since = *self.write.yielding_since.get_or_insert(now);
+        now.since(yielding_since) >= self.memory.limits.lock_timeout
     }
 
     /// The write no longer waits for priorities. Its wait for a lock holder, which can fail it, counts anew.
@@ -144,12 +151,14 @@ impl<'a> Steps<'a> {
 
     /// Counts the time of a failed request, and returns whether any is left.
     pub(super) fn has_time_after(&mut self, sent_at: Timestamp, is_unanswered_write: bool) -> bool {
-        self.resend_budget.allows_resend(self.memory.clock.now().since(sent_at), is_unanswered_write)
+        let elapsed = self.memory.clock.now().since(sent_at);
+        self.resend_budget.allows_resend(elapsed, is_unanswered_write)
     }
 
     /// The event for the result of a step that began at `sent_at`.
     pub(super) fn event(&mut self, result: Result<Event, UpdateError>, sent_at: Timestamp) -> Event {
         match result {
+            // The pause before a resend must not renew the budget of that request.
             Ok(Event::Ready) => Event::Ready,
             Ok(event) => {
                 self.resend_budget = ResendBudget::new(&*self.memory.store);
@@ -169,8 +178,9 @@ impl<'a> Steps<'a> {
             _ => Event::Failed,
         };
         // A rejected token stays the cause of the failure, whatever happens to the reads that follow it.
-        let follows_rejection = matches!(self.last_error, Some(UpdateError::Fenced { .. }));
-        if !(step == Step::Verify && follows_rejection) {
+        let follows_rejection =
+            step == Step::Verify && matches!(self.last_error, Some(UpdateError::Fenced { .. }));
+        if !follows_rejection {
             self.last_error = Some(error);
         }
         if matches!(event, Event::Fenced(_) | Event::Failed) {

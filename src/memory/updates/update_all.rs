@@ -112,10 +112,14 @@ impl<'a> UpdateAll<'a> {
         F: Future<Output = Result<BTreeMap<String, T>, E>>,
     {
         let updated = self.run(|old| {
-            let working = convert::<_, T, E>(old, |bytes| serde_json::from_slice(bytes)).map(&mut work);
-            async move { convert::<T, _, E>(working?.await.map_err(UpdateError::Work)?, encode) }
+            let decoded = convert::<_, T, E>(old, |bytes| serde_json::from_slice(bytes));
+            let working = decoded.map(&mut work);
+            async move {
+                let new = working?.await.map_err(UpdateError::Work)?;
+                convert::<T, _, E>(new, encode)
+            }
         });
-        updated.await.map_err(|error| error.split_as::<E>().unwrap_or_else(|outer| outer))
+        updated.await.map_err(UpdateError::unnest)
     }
 }
 

@@ -37,16 +37,16 @@ impl WarningLimiter {
     /// Returns the number of suppressed warnings if one may be logged now. Otherwise counts this one as
     /// suppressed.
     pub(super) fn permit(&self, cause: WarningCause, now: Timestamp) -> Option<u64> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((_, at, suppressed)) = last.iter_mut().find(|(of, ..)| *of == cause) else {
-            last.push((cause, now, 0));
+        let mut causes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((_, warned_at, suppressed)) = causes.iter_mut().find(|(known, ..)| *known == cause) else {
+            causes.push((cause, now, 0));
             return Some(0);
         };
-        if now.since(*at) < INTERVAL {
+        if now.since(*warned_at) < INTERVAL {
             *suppressed += 1;
             return None;
         }
-        *at = now;
+        *warned_at = now;
         Some(std::mem::take(suppressed))
     }
 }

@@ -64,7 +64,6 @@ impl<'a> KeysDriver<'a> {
                 "an update of several keys needs a store with transactions",
             ));
         }
-        let yielding = keys.iter().filter(|_| fence.is_none());
         Ok(Self {
             memory,
             keys: keys.iter().map(String::as_str).collect(),
@@ -72,7 +71,10 @@ impl<'a> KeysDriver<'a> {
             steps: Steps::new(memory, first, Strategy::Optimistic, steps::machine(memory, None), idempotency),
             view: View::default(),
             revisions: BTreeMap::new(),
-            priorities: yielding.filter_map(|key| Priority::of(store, key)).collect(),
+            priorities: match fence {
+                Some(_) => Vec::new(),
+                None => keys.iter().filter_map(|key| Priority::of(store, key)).collect(),
+            },
             own_priorities: OwnPriorities::new(memory, keys.iter().map(String::as_str).collect()),
             locks: KeyLocks::new(memory, keys.iter().map(String::as_str).collect(), fence),
         })
@@ -91,13 +93,15 @@ impl<'a> KeysDriver<'a> {
         let steps = async {
             let mut failure = None;
             loop {
-                let conflicts = self.steps.machine.conflicts();
+                let conflicts_before = self.steps.machine.conflicts();
                 if let Some(outcome) = self.advance().await {
                     self.steps.conclude(outcome).map_err(UpdateError::with_work_error_type)?;
                     // After a conflict, the success is that of another call with the same idempotency key.
-                    return failure
-                        .filter(|_| self.steps.machine.conflicts() == conflicts)
-                        .map_or(Ok(()), Err);
+                    let has_conflicted = self.steps.machine.conflicts() != conflicts_before;
+                    return match failure {
+                        Some(error) if !has_conflicted => Err(error),
+                        _ => Ok(()),
+                    };
                 }
                 let values = std::mem::take(&mut self.view.values);
                 let limit = self.own_priorities.next_limit();
@@ -105,7 +109,10 @@ impl<'a> KeysDriver<'a> {
                 let computed = self.locks.during(limit, working).await;
                 self.revisions.clear();
                 self.steps.begin_write();
-                failure = computed.map_err(UpdateError::Work).and_then(|new| Ok(self.accept(new)?)).err();
+                failure = match computed {
+                    Ok(new) => self.accept(new).err().map(UpdateError::Store),
+                    Err(error) => Some(UpdateError::Work(error)),
+                };
                 // A failure too may come from a mixed view, which the write step detects.
                 self.steps.machine.handle(Event::Computed);
             }
@@ -115,6 +122,7 @@ impl<'a> KeysDriver<'a> {
         updated.map(|()| self.steps.machine.conflicts())
     }
 
+    /// Takes the function's result as the revisions to write, unless it names another key.
     fn accept(&mut self, new: BTreeMap<String, impl Into<Revision>>) -> Result<(), StoreError> {
         if let Some(key) = new.keys().find(|key| self.keys.binary_search(&key.as_str()).is_err()) {
             return Err(invalid(format!("the function returned {key:?}, which is not a key of this update")));
@@ -145,6 +153,7 @@ impl<'a> KeysDriver<'a> {
                 }
                 let event = self.steps.event(result, sent_at);
                 self.steps.handle(event);
+                // The locks of a fallback are acquired within the pause after a conflict.
                 if matches!(step, Step::Pause { reason: Retry::Conflict, .. }) && self.locks.are_held() {
                     self.steps.machine.note_fallback();
                 }
@@ -205,10 +214,11 @@ impl<'a> KeysDriver<'a> {
     async fn read(&mut self) -> Result<Event, UpdateError> {
         let view = self.read_each(Reads::OfAttempt).await;
         // An earlier write may have been applied before the lease or the claim ended.
-        if let Ok(_) | Err(UpdateError::Fenced { .. } | UpdateError::Store(StoreError::StaleClaim { .. })) =
-            view
-            && let Some(earlier) = self.steps.earlier_write().await?
-        {
+        let looks_for_earlier = matches!(
+            view,
+            Ok(_) | Err(UpdateError::Fenced { .. } | UpdateError::Store(StoreError::StaleClaim { .. }))
+        );
+        if looks_for_earlier && let Some(earlier) = self.steps.earlier_write().await? {
             return self.on_write_reply(0, earlier).await;
         }
         self.view = view?;
@@ -249,7 +259,8 @@ impl<'a> KeysDriver<'a> {
     }
 
     async fn current_version(&mut self) -> Result<Event, UpdateError> {
-        Ok(Event::Version(joint_version(&self.read_each(Reads::Unfenced).await?.versions)))
+        let view = self.read_each(Reads::Unfenced).await?;
+        Ok(Event::Version(joint_version(&view.versions)))
     }
 
     /// Replaces the commit if there is nothing to write. Unchanged keys all had their values at the last read.
@@ -263,8 +274,15 @@ impl<'a> KeysDriver<'a> {
         let fence = self.locks.fence();
         let mut puts = Vec::new();
         for (&key, &version) in self.keys.iter().zip(&self.view.versions) {
-            let put = self.revisions.get(key).map_or(Put::check(key), |new| new.put(key)).expecting(version);
-            puts.push(fence.as_ref().map_or(put.yielding(), |fence| put.under(fence)));
+            let put = match self.revisions.get(key) {
+                Some(revision) => revision.put(key).expecting(version),
+                // The result can depend on a key that is not written, so its version is checked too.
+                None => Put::check(key).expecting(version),
+            };
+            puts.push(match &fence {
+                Some(fence) => put.under(fence),
+                None => put.yielding(),
+            });
         }
         if !self.own_priorities.are_held() && !self.locks.are_held() {
             puts.extend(self.priorities.iter().map(Priority::check));
@@ -277,11 +295,15 @@ impl<'a> KeysDriver<'a> {
                 }
             }
         }
+        // The checks of the priorities follow the puts of the keys.
         if index < self.keys.len() {
             return self.on_write_reply(index, written).await;
         }
         // A priority only delays a write. It is the update's own if the reply to its taking was lost.
-        let is_own = matches!(written, KeyedWrite::Conflict { value: Some(name), .. } if self.own_priorities.is_named(&name));
+        let is_own = match written {
+            KeyedWrite::Conflict { value: Some(name), .. } => self.own_priorities.is_named(&name),
+            _ => false,
+        };
         if is_own || self.steps.has_yielded_too_long() {
             self.priorities.clear();
             self.steps.stop_yielding();

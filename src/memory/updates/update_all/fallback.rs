@@ -76,10 +76,8 @@ impl<'a> KeyLocks<'a> {
 
     /// The fence of the current attempt.
     pub(super) fn fence(&self) -> Option<Fence> {
-        rules::sent_lease(
-            self.callers_fence.cloned(),
-            self.held.as_ref().and_then(|held| held.guards[0].fence()),
-        )
+        let fallbacks_fence = self.held.as_ref().and_then(|held| held.guards[0].fence());
+        rules::sent_lease(self.callers_fence.cloned(), fallbacks_fence)
     }
 
     pub(super) fn note_refused_run(&mut self) {
@@ -104,6 +102,7 @@ impl<'a> KeyLocks<'a> {
             self.warn(cause);
             return Acquisition::Postponed;
         }
+        // The caller may already hold the only lock of these keys.
         if guards.is_empty() {
             return Acquisition::NotNeeded;
         }
@@ -116,6 +115,7 @@ impl<'a> KeyLocks<'a> {
         Acquisition::Obtained
     }
 
+    /// See [`rules::awaits_reservation`].
     async fn awaits_reservation(&mut self, locks: &DistributedLock) -> bool {
         let found = match self.awaited.take() {
             Some(awaited) => awaited,
@@ -130,7 +130,9 @@ impl<'a> KeyLocks<'a> {
                 awaited.push((key, version));
             }
         }
-        !self.awaited.insert(awaited).is_empty()
+        let must_wait = !awaited.is_empty();
+        self.awaited = Some(awaited);
+        must_wait
     }
 
     /// The keys whose locks are free, with their versions.
@@ -150,6 +152,7 @@ impl<'a> KeyLocks<'a> {
         unlocked
     }
 
+    /// Acquires the locks in order. After an error, the caller must release those in `guards`.
     async fn acquire(
         &mut self,
         locks: &DistributedLock,
@@ -165,6 +168,7 @@ impl<'a> KeyLocks<'a> {
         }
         let callers_lock = self.callers_fence.and_then(Fence::lock);
         for name in rules::locks(keys_by_lock.keys().collect(), |name| Some(name.as_ref()) == callers_lock) {
+            // A fallback without any time to wait still tries each lock.
             if left().is_zero() && !fallback.wait.is_zero() {
                 return Err(format!("the wait ended before the lock on {name:?}"));
             }
@@ -190,12 +194,17 @@ impl<'a> KeyLocks<'a> {
         let Some(priority) = Priority::of(&**store, key) else { return true };
         let Ok(Some(current)) = priority.holder(&**store).await else { return true };
         let found = self.found.entry(key).or_insert_with(|| current.clone());
-        found.value != current.value || priority.wait_for(&**store, &**clock, found, wait).await
+        // Wait only for the update that was found first, because a series of priorities would starve this one.
+        if found.value != current.value {
+            return true;
+        }
+        priority.wait_for(&**store, &**clock, found, wait).await
     }
 
     /// Reads the key at this index, and reserves it. `None` unless a lease of this attempt can do so.
     pub(super) async fn read(&mut self, index: usize) -> Option<Result<Read<Entry>, StoreError>> {
-        Some(self.held.as_mut()?.reservations.get_mut(index)?.read(MAX_PERIOD).await)
+        let reservation = self.held.as_mut()?.reservations.get_mut(index)?;
+        Some(reservation.read(MAX_PERIOD).await)
     }
 
     /// Runs the update's function. The locks are released if it outlasts `limit`, or if one is lost.
@@ -237,16 +246,13 @@ impl<'a> KeyLocks<'a> {
     }
 
     fn warn(&mut self, cause: impl Display) {
-        if !std::mem::replace(&mut self.has_warned, true) {
-            let store = self.memory.store.name();
-            let key = crate::text::abridged(self.keys[0]);
-            tracing::warn!(
-                store,
-                key,
-                %cause,
-                "a starved update goes on without the locks of its keys"
-            );
+        if self.has_warned {
+            return;
         }
+        self.has_warned = true;
+        let store = self.memory.store.name();
+        let key = crate::text::abridged(self.keys[0]);
+        tracing::warn!(store, key, %cause, "a starved update goes on without the locks of its keys");
     }
 }
 
@@ -272,7 +278,10 @@ impl Held {
     /// A renewal is not interrupted, because it could then arrive after the write.
     async fn renew(&self, clock: &dyn Clock, returned: &CancellationToken) {
         while returned.run_until_cancelled(clock.sleep(MAX_PERIOD / 3)).await.is_some() {
-            for reservation in self.reservations.iter().take_while(|_| !returned.is_cancelled()) {
+            for reservation in &self.reservations {
+                if returned.is_cancelled() {
+                    break;
+                }
                 reservation.renew(MAX_PERIOD).await;
             }
         }

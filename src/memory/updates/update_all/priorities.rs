@@ -76,9 +76,19 @@ impl<'a> OwnPriorities<'a> {
         let mut refusals = 0;
         loop {
             self.begun = clock.now();
-            let taken = Priority::take_all(&**store, &self.keys, name, rules::period(limit)).await;
-            self.limit = if matches!(taken, Ok(Ok(()))) { limit } else { Duration::ZERO };
-            let obstacle = taken.ok()?.err()?;
+            let obstacle = match Priority::take_all(&**store, &self.keys, name, rules::period(limit)).await {
+                Ok(Ok(())) => {
+                    self.limit = limit;
+                    return None;
+                }
+                Ok(Err(obstacle)) => obstacle,
+                // The store has failed, so the attempt goes on without the priorities.
+                Err(_) => {
+                    self.limit = Duration::ZERO;
+                    return None;
+                }
+            };
+            self.limit = Duration::ZERO;
             if clock.now().since(called_at) >= patience {
                 return Some(obstacle);
             }
@@ -121,7 +131,9 @@ impl<'a> OwnPriorities<'a> {
 
     async fn renew(&self) -> Infallible {
         let SharedMemory { base_store: store, clock, .. } = self.memory;
-        while let Some(name) = self.name.as_ref().filter(|_| self.left() > MAX_PERIOD / 3) {
+        while let Some(name) = &self.name
+            && self.left() > MAX_PERIOD / 3
+        {
             clock.sleep(MAX_PERIOD / 3).await;
             let length = rules::period(self.left());
             let _ = Priority::renew_all(&**store, &self.keys, name.as_bytes(), length, Duration::MAX).await;
