@@ -58,10 +58,12 @@ pub(crate) fn dropped_field<T: Serialize + DeserializeOwned>(
                 }
             })
         };
-        let equivalent = std::iter::once(without_empty)
-            .chain(siblings.into_iter().map(renamed_to))
-            .take_while(|_| is_read)
-            .find(|document| *document != stored && is_kept_from(document));
+        let mut candidates = std::iter::once(without_empty).chain(siblings.into_iter().map(renamed_to));
+        let equivalent = if is_read {
+            candidates.find(|document| *document != stored && is_kept_from(document))
+        } else {
+            None
+        };
         match equivalent {
             Some(document) => stored = document,
             None => return Some(format!(".{}", first.join("."))),

@@ -111,7 +111,11 @@ impl<'a> Waiting<'a> {
             // If too few nodes answered this attempt, keep the previous error, which is more informative.
             let is_over = options.deadline.is_some_and(|at| at <= clock.now());
             let is_inconclusive = error.is_undecided() || (is_over && error.is_cut_short());
-            self.failed(options.latest_error.get().filter(|_| is_inconclusive).unwrap_or(error))?;
+            let error = match options.latest_error.get() {
+                Some(earlier) if is_inconclusive => earlier,
+                _ => error,
+            };
+            self.failed(error)?;
         }
     }
 
@@ -211,10 +215,14 @@ impl<'a> Waiting<'a> {
         let now = self.backend.clock().now();
         match input {
             Input::Notice(_, Notice::Go) => {
-                (self.freed, self.is_busy) = (Some(now), self.is_busy || !self.follows)
+                self.freed = Some(now);
+                self.is_busy |= !self.follows;
             }
             Input::Released(_) => self.freed = Some(now),
-            Input::Vacated => (self.freed, self.local_holder) = (Some(now), None),
+            Input::Vacated => {
+                self.freed = Some(now);
+                self.local_holder = None;
+            }
             Input::Reply(node, reply) => {
                 if let Reply::Listed(Standing { position, obstacle, .. }) = reply {
                     self.is_busy |= position > 0 || matches!(obstacle, Some(Obstacle::Turn(_)));
@@ -233,9 +241,11 @@ impl<'a> Waiting<'a> {
 
     fn perform(&mut self, Output { enter, ticket, subscribe, denied, step }: Output) {
         self.step = step;
-        let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
+        let Some(redlock) = self.redlock else { return };
+        let needs_wait_list = denied || !enter.union(subscribe).is_empty();
+        if !needs_wait_list {
             return;
-        };
+        }
         let lock_name = &self.options.lock_name;
         let label = self.options.label.as_deref();
         let open = || Box::new(WaitListClient::new(&redlock.cluster, lock_name, self.config.list(), label));

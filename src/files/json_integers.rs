@@ -54,9 +54,12 @@ fn is_long_integer(number: &str) -> bool {
 }
 
 fn replace_numbers(document: &str, replacements: &HashMap<&str, &str>) -> String {
+    if replacements.is_empty() {
+        return document.to_owned();
+    }
     let mut replaced = String::with_capacity(document.len());
     let mut copied = 0;
-    for span in number_spans(document).take_while(|_| !replacements.is_empty()) {
+    for span in number_spans(document) {
         if let Some(replacement) = replacements.get(&document[span.clone()]) {
             replaced += &document[copied..span.start];
             replaced += replacement;

@@ -71,7 +71,7 @@ impl<'a> Layout<'a> {
         let old = old.filter(|old| old.starts_with(open));
         let old_items = old.map_or(Ok(Vec::new()), items_of)?;
         let is_one_line = !old_items.is_empty() && old.is_some_and(|old| !old.contains('\n'));
-        let depth = depth.filter(|_| !is_one_line);
+        let depth = if is_one_line { None } else { depth };
         let pair = if open == "{" { pair_members } else { pair_elements };
         let pairs = pair(&old_items, items_of(new)?)?;
 
@@ -87,14 +87,16 @@ impl<'a> Layout<'a> {
                 None => value,
             });
         }
-        Ok(match (old.filter(|_| is_unchanged), depth.filter(|_| !written.is_empty())) {
-            (Some(old), _) => old.to_owned(),
-            (None, None) => format!("{open}{}{close}", written.join(&format!(",{}", self.space))),
-            (None, Some(depth)) => {
+        if is_unchanged && let Some(old) = old {
+            return Ok(old.to_owned());
+        }
+        Ok(match depth {
+            Some(depth) if !written.is_empty() => {
                 let outer = format!("\n{}", self.indent.repeat(depth));
                 let inner = format!("{outer}{}", self.indent);
                 format!("{open}{inner}{}{outer}{close}", written.join(&format!(",{inner}")))
             }
+            _ => format!("{open}{}{close}", written.join(&format!(",{}", self.space))),
         })
     }
 }

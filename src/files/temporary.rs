@@ -101,5 +101,5 @@ fn id_in(name: &OsStr) -> Option<&str> {
     let (prefix, id) = name.as_bytes().split_last_chunk::<ID_DIGITS>()?;
     let is_id = prefix.ends_with(INFIX.as_bytes())
         && id.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    str::from_utf8(id).ok().filter(|_| is_id)
+    if is_id { str::from_utf8(id).ok() } else { None }
 }

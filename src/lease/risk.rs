@@ -97,7 +97,7 @@ impl RedisSettings {
             Wait::Replicas(0) => self.unwaited_replicas(server.topology),
             _ => self.lagging_replica(),
         };
-        let restarts = self.lossy_restarts().filter(|_| trusts_restarts);
+        let restarts = if trusts_restarts { self.lossy_restarts() } else { None };
         [replicas, self.eviction(), restarts].into_iter().flatten().collect()
     }
 

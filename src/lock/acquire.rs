@@ -227,7 +227,10 @@ impl LockRequest {
         {
             tokio::select! {
                 biased;
-                _ = until_first => (local_holder, now) = (waiter.holder(), clock.now()),
+                _ = until_first => {
+                    local_holder = waiter.holder();
+                    now = clock.now();
+                }
                 () = until(clock, deadline) => {
                     let error = options.latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.lock_name));
                     return Err(error.after(clock.now().since(started), 0));

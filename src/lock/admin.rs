@@ -47,7 +47,7 @@ impl Admin<'_> {
         let mut owners: BTreeSet<_> =
             seen.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.clone()).collect();
         // A value that redfence did not write is another client's lock only if a quorum has it.
-        let held_by = former.holder.as_ref().filter(|_| former.state == LockState::Held);
+        let held_by = if former.state == LockState::Held { former.holder.as_ref() } else { None };
         owners.retain(|owner| owner.parse::<Owner>().is_ok() || Some(owner) == held_by);
         if owners.is_empty() {
             return Ok(Broken { former, token: None, next: None });

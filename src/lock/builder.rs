@@ -381,9 +381,10 @@ impl LockBuilder {
         let given = self.max_rejoin_wait;
         let min = Duration::from_millis(100);
         let max = HOUR * 24;
-        let cap = Ttl::from_millis(given.as_millis() as u64).filter(|_| (min..=max).contains(&given));
-        self.backend.cap =
-            cap.ok_or(ConfigError::OutOfRange { what: "the maximum rejoin wait", given, min, max })?;
+        self.backend.cap = match Ttl::from_millis(given.as_millis() as u64) {
+            Some(cap) if (min..=max).contains(&given) => cap,
+            _ => return Err(ConfigError::OutOfRange { what: "the maximum rejoin wait", given, min, max }),
+        };
         checked_ttl(self.defaults.ttl, self.backend.drift)?;
         self.defaults.check()?;
         let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock::default()));

@@ -77,7 +77,8 @@ impl LocalQueues {
                 None,
             ),
             Entry::Occupied(entry) => {
-                let (queue, (wake, until_first)) = (entry.into_mut(), oneshot::channel());
+                let queue = entry.into_mut();
+                let (wake, until_first) = oneshot::channel();
                 queue.last += 1;
                 queue.behind.insert(queue.last, wake);
                 (queue, Some(until_first))
@@ -154,8 +155,10 @@ impl Drop for LocalWaiter<'_> {
         queue.readers.remove(&self.ticket);
         let was_first = queue.behind.remove(&self.ticket).is_none();
         if was_first && queue.behind.pop_first().is_none() {
-            let ended = queues.remove(self.lock_name).filter(|_| spare.len() < MAX_SPARE);
-            spare.extend(ended.map(|queue| queue.latest_error.cleared()));
+            let ended = queues.remove(self.lock_name);
+            if spare.len() < MAX_SPARE {
+                spare.extend(ended.map(|queue| queue.latest_error.cleared()));
+            }
         }
     }
 }

@@ -30,7 +30,9 @@ impl MinHold {
     /// A hold of `span` for a lock with this TTL. If the contenders try through an outage until a `deadline`, the
     /// hold counts from it.
     pub fn new(locks: &DistributedLock, span: Duration, ttl: Duration, deadline: Option<Timestamp>) -> Self {
-        Self { locks: locks.clone(), span, ttl, deadline: deadline.filter(|_| !span.is_zero()) }
+        // Without a hold, the lock must not be kept until the deadline either.
+        let deadline = if span.is_zero() { None } else { deadline };
+        Self { locks: locks.clone(), span, ttl, deadline }
     }
 
     /// When the hold ends if the lock is acquired now.

@@ -115,7 +115,8 @@ impl PortableLease {
             valid_until: AtomicU64::new(lease.valid_until().as_micros()),
             unanswered: AtomicBool::new(false),
             label: label.map(|text| {
-                Label::new(text, clock.unix_micros()).with_token(lease.token().filter(|_| is_term))
+                let token = if is_term { lease.token() } else { None };
+                Label::new(text, clock.unix_micros()).with_token(token)
             }),
             #[cfg(feature = "metrics")]
             hold: Some(crate::metrics::Hold::new(

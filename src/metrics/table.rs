@@ -273,7 +273,8 @@ impl Metric {
         debug_assert_eq!(self.labels.len(), values.len(), "labels of {}", self.name);
         let labels = self.labels.iter().zip(values).filter(|(_, value)| !value.is_empty());
         let labels = labels.map(|(name, value)| Label::from_static_parts(name, value));
-        let class = class.filter(|_| self.has_class).map(|class| Label::new("class", class.to_owned()));
+        let class =
+            if self.has_class { class.map(|class| Label::new("class", class.to_owned())) } else { None };
         Key::from_parts(self.name, labels.chain(class).collect::<Vec<_>>())
     }
 

@@ -12,7 +12,10 @@ pub(crate) const ENDS_CREDENTIALS: &[char] = &['/', '?', '#'];
 pub(crate) fn check_credentials(url: &str, special: &[char]) -> Result<(), &'static str> {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     // A socket URL has no credentials before its path, which may contain `@`.
-    let credentials = rest.rsplit_once('@').filter(|_| !rest.starts_with('/')).map(|(before, _)| before);
+    if rest.starts_with('/') {
+        return Ok(());
+    }
+    let credentials = rest.rsplit_once('@').map(|(before, _)| before);
     match credentials {
         Some(text) if text.contains(special) || text.contains(char::is_control) || !is_encoded(text) => {
             Err("the user name or the password holds a special character; write it percent-encoded: \

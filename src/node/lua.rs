@@ -257,7 +257,7 @@ fn locate_error(lua: &Lua, problem: Value) -> mlua::Result<Table> {
     let line = (0..16).find_map(|level| {
         let found = lua.inspect_stack(level, |frame| {
             let in_script = frame.source().source.is_some_and(|source| source == "@user_script");
-            frame.current_line().filter(|_| in_script)
+            if in_script { frame.current_line() } else { None }
         });
         found.flatten()
     });

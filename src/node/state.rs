@@ -109,7 +109,8 @@ pub(crate) struct State {
 impl Identity {
     /// Generates new IDs, as a restart does.
     pub(crate) fn new_incarnation(&mut self) {
-        (self.run_id, self.replid) = (self.ids.next(), self.ids.next());
+        self.run_id = self.ids.next();
+        self.replid = self.ids.next();
     }
 }
 

@@ -57,7 +57,8 @@ impl Request<All> {
     /// As [`DistributedLock::acquire`], for the lock that was not acquired, or
     /// [`AcquireError::LostWhileWaiting`] for an earlier one. No lock is held after an error.
     pub async fn acquire(self) -> Result<MultiGuard, AcquireError> {
-        let (All(names), settings) = (&self.kind, &self.settings);
+        let All(names) = &self.kind;
+        let settings = &self.settings;
         let mut chain = Chain::new(names.len()).ok_or(ConfigError::NoResources)?;
         names.iter().try_for_each(|name| settings.locks.checked(name).map(drop))?;
         let deadline = settings.deadline();
@@ -69,16 +70,17 @@ impl Request<All> {
             match chain.step() {
                 Step::Acquire(position) => {
                     let begun = deadline.elapsed();
-                    let mut refusal = refusal.take();
-                    if let Some(error) = refusal.take_if(|_| deadline.is_over()) {
-                        break error;
-                    }
+                    let refusal = match refusal.take() {
+                        Some(error) if deadline.is_over() => break error,
+                        refusal => refusal,
+                    };
                     let request = deadline.limit(settings.lock(&names[position]));
                     match held.renew_during(Box::pin(request.acquire())).await {
                         Some(Ok(guard)) => held.push(guard, settings),
                         // If the deadline interrupted this attempt, the earlier refusal is the more useful
                         // error.
-                        Some(Err(error)) => break refusal.filter(|_| error.is_cut_short()).unwrap_or(error),
+                        Some(Err(error)) if error.is_cut_short() => break refusal.unwrap_or(error),
+                        Some(Err(error)) => break error,
                         None => {}
                     }
                     has_waited |= position > 0 && is_long_wait(deadline.elapsed().saturating_sub(begun));
@@ -105,7 +107,8 @@ impl Request<All> {
         held: &mut HeldLocks,
         deadline: Deadline<'_>,
     ) -> Option<AcquireError> {
-        let (All(names), settings) = (&self.kind, &self.settings);
+        let All(names) = &self.kind;
+        let settings = &self.settings;
         let count = names
             .iter()
             .take(MAX_CONCURRENT_ATTEMPTS)

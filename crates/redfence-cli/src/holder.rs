@@ -44,7 +44,10 @@ impl Holder {
 #[cfg(unix)]
 pub(crate) async fn describe_holder(locks: &DistributedLock, lock_name: &str) -> Option<String> {
     let lock = Overview::of(&locks.inspect(lock_name).await.ok()?, locks.quorum());
-    let label = lock.label.filter(|_| lock.state == redfence::lock::LockState::Held)?;
+    if lock.state != redfence::lock::LockState::Held {
+        return None;
+    }
+    let label = lock.label?;
     let (holder, since) = Holder::of(Some(&label)).display_parts(crate::clock::wall());
     Some(format!("{holder}, since {since}"))
 }

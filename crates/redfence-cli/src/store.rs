@@ -113,8 +113,10 @@ pub(crate) fn of_server(
     locks: &redfence::DistributedLock,
     default: Option<StoreUrl>,
 ) -> Result<Option<(StoreUrl, StoreOptions)>, Failure> {
-    let implied = global.store_url.as_deref().filter(|_| given.is_none()).map(crate::parse::store);
-    let given = given.or(implied.transpose().map_err(|why| Failure::new(Exit::Usage, why))?);
+    let given = match (given, &global.store_url) {
+        (None, Some(url)) => Some(crate::parse::store(url).map_err(|why| Failure::new(Exit::Usage, why))?),
+        (given, _) => given,
+    };
     if given.is_none()
         && locks.backend_name() == "postgres"
         && let Some(store) = of_backend(global)?

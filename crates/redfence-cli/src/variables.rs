@@ -95,7 +95,9 @@ fn advice(name: &str, command: &Command, matches: &ArgMatches, file_keys: &[&str
     if option.and_then(|arg| matches.value_source(arg.get_id().as_str())) == Some(ValueSource::CommandLine) {
         return None;
     }
-    Some(match option.and_then(Arg::get_long).filter(|_| !SETTINGS.contains(&&*nearest)) {
+    // A setting is read from the environment, so suggest its variable instead of its option.
+    let key = if SETTINGS.contains(&&*nearest) { None } else { option.and_then(Arg::get_long) };
+    Some(match key {
         Some(key) if file_keys.contains(&key) => {
             format!("pass --{key}, or set {key} in the configuration file")
         }

@@ -25,8 +25,11 @@ impl Audit {
         if !self.done.load(Ordering::Relaxed) && Risk::is_logged() {
             match client.simple_query(&format!("{query}; {SETTINGS}")).await.map(rows) {
                 Ok(mut rows) => {
-                    let settings = rows.pop().filter(|_| !self.done.swap(true, Ordering::Relaxed));
-                    if let Some(Ok(durability)) = settings.as_ref().map(Durability::read) {
+                    // Concurrent queries may each read the settings, but only the first logs the risks.
+                    if let Some(settings) = rows.pop()
+                        && !self.done.swap(true, Ordering::Relaxed)
+                        && let Ok(durability) = Durability::read(&settings)
+                    {
                         durability.risks().iter().for_each(|risk| risk.log(&self.address));
                     }
                     return Ok(rows.pop());

@@ -271,7 +271,7 @@ impl Link {
 
     async fn permits(&self, limits: WaitLimits) -> Result<Permits, NodeError> {
         let sole_connection = Arc::clone(&self.sole_connection);
-        let sole_connection = match limits.reuse_wait.is_zero() || self.pool.status().size > 1 {
+        let mut sole_connection = match limits.reuse_wait.is_zero() || self.pool.status().size > 1 {
             true => sole_connection.try_acquire_owned().ok(),
             false => {
                 timeout(limits.reuse_wait, sole_connection.acquire_owned()).await.ok().and_then(Result::ok)
@@ -279,7 +279,9 @@ impl Link {
         };
         // In an outage there is no connection to wait for. Requests that took turns would each make an
         // attempt to connect, after a growing pause, instead of sharing one.
-        let sole_connection = sole_connection.filter(|_| !self.is_in_outage());
+        if sole_connection.is_some() && self.is_in_outage() {
+            sole_connection = None;
+        }
         let permit = Arc::clone(&self.connections).acquire_owned().await;
         Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, sole_connection))
     }

@@ -367,7 +367,9 @@ impl<C: Contender> Driver<C> {
     ) -> impl Future<Output = Result<T, QueueError>> + Send + use<C, T, F> {
         let span = self.current_span.span().in_scope(|| spans::request(C::SERVICE, C::SERVICE, name));
         #[cfg(feature = "metrics")]
-        let (clock, asked) = (Arc::clone(&self.params.clock), self.params.clock.now());
+        let clock = Arc::clone(&self.params.clock);
+        #[cfg(feature = "metrics")]
+        let asked = clock.now();
         async move {
             let reply = future.await;
             let error = error_kind(&reply);

@@ -71,7 +71,7 @@ impl LockRequest {
             let backend = &self.locks.inner.backend;
             let started = backend.clock().now();
             let waits = waits && self.max_attempts != Some(1);
-            let deadline = self.timeout.filter(|_| waits).map(|timeout| started + timeout);
+            let deadline = if waits { self.timeout.map(|timeout| started + timeout) } else { None };
             self.locks.check_derived(&self.lock_name, &queue_name(&self.lock_name))?;
             let options = AcquireOptions {
                 deadline,
@@ -124,7 +124,8 @@ impl PermitAcquisition<'_> {
             }
         }
         let queue = self.queue(&name);
-        let (waiter, (sender, mut offers)) = (queue.waiter(), mpsc::channel(1));
+        let waiter = queue.waiter();
+        let (sender, mut offers) = mpsc::channel(1);
         waiter.iter().for_each(|waiter| waiter.accept_offers(self.size, sender.clone()));
         let mut queuing = std::pin::pin!(async { queue.wait_in_queue({ waiter }.as_mut()).await });
         let first = loop {
@@ -225,8 +226,10 @@ impl PermitAcquisition<'_> {
     /// informative.
     fn unless_cut_short(&self, error: AcquireError) -> AcquireError {
         let over = self.options.deadline.is_some_and(|at| at <= self.backend.clock().now());
-        let earlier = self.options.latest_error.get();
-        earlier.filter(|_| over && (error.is_undecided() || error.is_cut_short())).unwrap_or(error)
+        match self.options.latest_error.get() {
+            Some(earlier) if over && (error.is_undecided() || error.is_cut_short()) => earlier,
+            _ => error,
+        }
     }
 
     /// The error in terms of the semaphore, and not of one of its locks.

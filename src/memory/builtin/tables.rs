@@ -225,7 +225,7 @@ fn apply<T: Tables>(
         PutKind::Check => {
             let is_unchanged =
                 is_same_value((put.origin.version, put.origin.updated), (old.version, old.updated));
-            if let Some(computed) = put.computed.filter(|_| is_unchanged) {
+            if is_unchanged && let Some(computed) = put.computed {
                 tables.set_computed(&put.key, computed)?;
             }
             return Ok(0);

@@ -298,7 +298,7 @@ async fn default_fetch<S: Store + ?Sized>(
 ) -> Result<Read<Entry>, StoreError> {
     // A renewal reads without the fence. This store has no reservation to renew, and a fenced read would
     // record that the holder has seen the current value, although the caller discards it.
-    let fence = options.fence.filter(|_| !options.is_renewal());
+    let fence = if options.is_renewal() { None } else { options.fence };
     Ok(map_value(store.read(key, fence).await?, |value, version| Entry::new(key, value, version)))
 }
 

@@ -16,7 +16,7 @@ pub struct RemovedKeys {
 impl RemovedKeys {
     /// Takes the next [`SCAN_SIZE`] keys in order, each with its version and whether it is removed.
     pub(in crate::memory) fn among(rows: Vec<(String, u64, bool)>) -> Self {
-        let cursor = rows.last().filter(|_| rows.len() == SCAN_SIZE).map(|(key, ..)| key.clone());
+        let cursor = if rows.len() == SCAN_SIZE { rows.last().map(|(key, ..)| key.clone()) } else { None };
         let removed = rows.into_iter().filter(|(.., is_removed)| *is_removed);
         Self { keys: removed.map(|(key, version, _)| (key, version)).collect(), cursor }
     }

@@ -103,7 +103,13 @@ impl Addresses {
     /// Discards these addresses from the cache after all have failed. Returns whether they came from the
     /// cache, in which case a new lookup may give others.
     pub(crate) fn forget(&self) -> bool {
-        self.name.as_ref().filter(|_| self.is_cached).map(|name| name.forget()).is_some()
+        match &self.name {
+            Some(name) if self.is_cached => {
+                name.forget();
+                true
+            }
+            _ => false,
+        }
     }
 }
 
@@ -166,7 +172,8 @@ impl HostName {
     /// Starts a lookup on its own thread. Tokio's blocking pool can be full, and would delay the runtime's
     /// shutdown.
     fn start(self: &Arc<Self>, started: Timestamp) -> io::Result<Lookup> {
-        let (name, (done, answer)) = (Arc::clone(self), oneshot::channel());
+        let name = Arc::clone(self);
+        let (done, answer) = oneshot::channel();
         std::thread::Builder::new().name("redfence-lookup".to_owned()).spawn(move || {
             let answer = match (name.host.as_str(), 0).to_socket_addrs().map(Vec::from_iter) {
                 Ok(all) if all.is_empty() => Err("this host has no address".to_owned()),
@@ -174,8 +181,10 @@ impl HostName {
             };
             *name.duration.lock() = name.clock.now().since(started);
             // The last answer stays valid through an outage, but not when the name is gone.
-            let answer = answer
-                .or_else(|error| name.cached(MAX_AGE).filter(|_| is_outage(&error)).unwrap_or(Err(error)));
+            let answer = answer.or_else(|error| match name.cached(MAX_AGE) {
+                Some(cached) if is_outage(&error) => cached,
+                _ => Err(error),
+            });
             *name.latest.lock() = Some((answer.clone(), name.clock.now()));
             name.running.lock().retain(|(other, _)| *other != started);
             let _ = done.send(answer);

@@ -81,7 +81,10 @@ impl Setup {
     fn updated_state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         let now = self.clock.now();
-        if let Some(since) = state.updated_at.replace(now).filter(|_| state.pauses_timeouts()) {
+        let previous_update = state.updated_at.replace(now);
+        if let Some(since) = previous_update
+            && state.pauses_timeouts()
+        {
             state.extension += now.since(since);
         }
         state

@@ -261,7 +261,8 @@ impl<D: Dial> Slot<D> {
 
     fn start(self: &Arc<Self>, state: &mut State<D>) -> BoxFuture<'static, ()> {
         state.attempts += 1;
-        let (id, (mut cancellation, _cancel_on_drop)) = (state.attempts, oneshot::channel());
+        let id = state.attempts;
+        let (mut cancellation, _cancel_on_drop) = oneshot::channel();
         state.awaited = Some(Attempt { id, _cancel_on_drop });
         // While a call to the credentials provider is unfinished, start further ones only at growing
         // intervals, because a provider may charge for each call.

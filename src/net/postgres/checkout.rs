@@ -23,7 +23,9 @@ pub(crate) async fn checkout(
     let network = &pool.manager().network;
     let take = || network.executor.run(Box::pin(get(pool.clone())));
     let mut session = take().await?;
-    while let Some(limit) = idle_check_timeout.filter(|_| session.activity.is_idle(network.clock.now())) {
+    while let Some(limit) = idle_check_timeout
+        && session.activity.is_idle(network.clock.now())
+    {
         let mut checking = Box::pin(check(pool.manager(), InUse(Some(session))).fuse());
         if let Ok(Some(session)) = timeout(pool.manager().silence_limit(limit), &mut checking).await {
             return Ok(session);

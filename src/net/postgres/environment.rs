@@ -33,8 +33,11 @@ impl Settings {
         let has_host = explicit.has("host") || explicit.has("hostaddr");
         let url_names_host = after_scheme(text).is_some() && has_host && !explicit.has("service");
         let home = variables("HOME").map(PathBuf::from).or_else(std::env::home_dir);
-        let service = explicit.get("service").map(str::to_owned);
-        if let Some(name) = service.or_else(|| variables("PGSERVICE").filter(|_| !url_names_host)) {
+        let mut service = explicit.get("service").map(str::to_owned);
+        if service.is_none() && !url_names_host {
+            service = variables("PGSERVICE");
+        }
+        if let Some(name) = service {
             let own = variables("PGSERVICEFILE").map(PathBuf::from);
             let own = own.or_else(|| Some(home.as_ref()?.join(".pg_service.conf")));
             let system =

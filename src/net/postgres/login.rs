@@ -54,8 +54,9 @@ impl Login {
                 config.user(user);
             }
         }
-        let Some(user) = self.fallback_user.as_ref().filter(|_| config.get_user().is_none()) else {
-            return self.connect(self.with_password(config).await).await;
+        let user = match &self.fallback_user {
+            Some(user) if config.get_user().is_none() => user,
+            _ => return self.connect(self.with_password(config).await).await,
         };
         if !self.needs_fallback_user.load(Ordering::Relaxed) {
             match self.connect(config.clone()).await {
@@ -71,9 +72,10 @@ impl Login {
 
     /// The file is read for each connection, so that a password can be rotated.
     async fn with_password(&self, mut config: Config) -> Config {
-        let Some(file) = self.passfile.clone().filter(|_| config.get_password().is_none()) else {
+        if config.get_password().is_some() {
             return config;
-        };
+        }
+        let Some(file) = self.passfile.clone() else { return config };
         let (host, port) = host_and_port(&config);
         let [user, database] = [config.get_user(), config.get_dbname()].map(|name| name.map(str::to_owned));
         let reading = tokio::task::spawn_blocking(move || {

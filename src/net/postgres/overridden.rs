@@ -31,7 +31,8 @@ impl OverriddenHosts {
     /// `hosts` were read from `url`.
     pub(super) fn new(url: &str, hosts: &[Config]) -> Self {
         let count = Parameters::parse(url).map_or(0, |parameters| parameters.overridden);
-        let libpq_hosts = hosts.get(count..).filter(|_| count > 0).unwrap_or_default().to_vec();
+        let libpq_hosts =
+            if count > 0 { hosts.get(count..).unwrap_or_default().to_vec() } else { Vec::new() };
         Self { libpq_hosts, accepted: Mutex::default() }
     }
 
@@ -53,9 +54,11 @@ impl OverriddenHosts {
         let (connection, overridden) = connecting.await?;
         let accepted = || self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
         let ours = primary(&connection);
-        let Some(host) = overridden.filter(|_| ours.is_some() && *accepted() != ours) else {
+        let Some(host) = overridden else { return Ok(connection) };
+        // Only a primary can grant locks, and one that has passed the check need not repeat it.
+        if ours.is_none() || *accepted() == ours {
             return Ok(connection);
-        };
+        }
         let libpq_hosts = Hosts::new(self.libpq_hosts.clone());
         let problem = format!("the URL leads to {host}, but psql would use {}", libpq_hosts.addresses());
         // Require an answer if libpq would use only Unix sockets. A silent socket is not a failed standby,

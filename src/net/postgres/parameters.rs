@@ -149,10 +149,13 @@ impl Parameters {
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let mut hosts = Vec::new();
         let mut ports = Vec::new();
-        for server in servers.split(',').filter(|_| !servers.is_empty()) {
-            let (host, port) = host_and_port(server)?;
-            hosts.push(decoded(host));
-            ports.push(decoded(port));
+        // Splitting an empty list would yield one server without a name.
+        if !servers.is_empty() {
+            for server in servers.split(',') {
+                let (host, port) = host_and_port(server)?;
+                hosts.push(decoded(host));
+                ports.push(decoded(port));
+            }
         }
         for (name, value) in [("user", user), ("password", password), ("dbname", database)] {
             if !value.is_empty() {

@@ -26,7 +26,12 @@ fn find(content: &[u8], wanted: [&str; 4]) -> Option<Vec<u8>> {
         let mut rest = line.strip_suffix(b"\r").unwrap_or(line);
         for value in wanted {
             let (text, after) = field(rest);
-            rest = after.filter(|_| rest.starts_with(b"*:") || text == value.as_bytes())?;
+            // Look for the wildcard in the raw line, because an escaped `*` matches only itself.
+            let is_match = rest.starts_with(b"*:") || text == value.as_bytes();
+            if !is_match {
+                return None;
+            }
+            rest = after?;
         }
         Some(field(rest).0)
     })

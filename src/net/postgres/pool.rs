@@ -226,8 +226,13 @@ impl Connector {
         config: Config,
         inbox: Option<&NotificationSender>,
     ) -> Result<Session, ConnectError> {
-        let requested =
-            |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
+        let requested = |name| {
+            // `schema` selects the store, so it does not matter whether a pooler has dropped `options`.
+            if self.schema.is_some() {
+                return None;
+            }
+            options::setting(config.get_options()?, name)
+        };
         let search_path = requested("search_path");
         let role = requested("role");
         let Opened { client, messages, tls, peer } = Box::pin(self.login.open(config)).await?;

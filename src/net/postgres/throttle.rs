@@ -82,7 +82,10 @@ impl ConnectThrottle {
         let guard = self.locks[usize::from(self.network.executor.is_background())].lock().await;
         let not_before = {
             let history = self.history();
-            if let Some(outage) = history.outage.as_ref().filter(|_| history.failures != failures) {
+            // Return only the error of an attempt that failed while this caller was waiting.
+            if history.failures != failures
+                && let Some(outage) = &history.outage
+            {
                 return Err(ConnectError { class: outage.class, source: outage.cause.clone().into() });
             }
             history.not_before

@@ -183,7 +183,8 @@ fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let mut attributes = certificate.subject.0.iter().flat_map(|part| part.0.iter());
     let Some(name) = attributes.find(|attribute| attribute.oid == COMMON_NAME) else { return false };
     let is_address = host.parse::<std::net::IpAddr>().is_ok();
-    let wildcard = host.split_once('.').filter(|_| !is_address).map(|(_, domain)| format!("*.{domain}"));
+    let wildcard =
+        if is_address { None } else { host.split_once('.').map(|(_, domain)| format!("*.{domain}")) };
     let matches = |form: &str| name.value.value().eq_ignore_ascii_case(form.as_bytes());
     !has_extension::<SubjectAltName>(&certificate)
         && (matches(host) || wildcard.as_deref().is_some_and(matches))

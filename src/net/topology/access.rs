@@ -203,7 +203,10 @@ impl LentStream {
         if encrypts && error.is_io_error() && self.state().tls_failure.is_none() {
             let _ = self.read_u8().await;
         }
-        Err(self.state().tls_failure.take().filter(|_| encrypts).map_or(error, RedisError::from))
+        match self.state().tls_failure.take() {
+            Some(failure) if encrypts => Err(RedisError::from(failure)),
+            _ => Err(error),
+        }
     }
 
     /// The stream, once the connection and its driver have been dropped.

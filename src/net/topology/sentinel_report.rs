@@ -34,8 +34,11 @@ impl SentinelReport {
             let millis = state.get("down-after-milliseconds").and_then(|millis| millis.parse().ok());
             millis.map(Duration::from_millis).ok_or_else(|| NodeError::Other("unexpected reply".to_owned()))
         };
+        if group.target.topology != Topology::Sentinel {
+            return Vec::new();
+        }
         let mut reports = Vec::new();
-        for seed in group.target.seeds.iter().filter(|_| group.target.topology == Topology::Sentinel) {
+        for seed in &group.target.seeds {
             let answer = down_after(seed.addr());
             reports.push(async move { Self { address: seed.addr().to_string(), down_after: answer.await } });
         }

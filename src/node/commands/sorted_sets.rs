@@ -76,7 +76,9 @@ fn range<'a>(call: &'a Call<'_>) -> Result<impl Iterator<Item = &'a Bytes> + use
     let max = &call.args[3];
     let from = (bound(min)?, Bound::Unbounded);
     let to = (Bound::Unbounded, bound(max)?);
-    let members = call.state.keyspace.sorted_set(&call.args[1])?.filter(|_| min != "+" && max != "-");
+    let members = call.state.keyspace.sorted_set(&call.args[1])?;
+    // `bound` reads both signs as unbounded, but nothing lies above `+` or below `-`.
+    let members = if min == "+" || max == "-" { None } else { members };
     let members = members.map(|members| members.by_member(from)).into_iter().flatten();
     Ok(members.take_while(move |member| to.contains(*member)))
 }

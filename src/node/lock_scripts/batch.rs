@@ -21,7 +21,11 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
     for Member { lock, detail, .. } in &members {
         str::from_utf8(lock).ok()?;
         WaitList::of(state, lock)?;
-        LockStore::new(state, lock, record, detail.filter(|_| grants).map_or(&[], |slot| &slot[..]))?;
+        let slot: &[u8] = match detail {
+            Some(slot) if grants => slot,
+            _ => &[],
+        };
+        LockStore::new(state, lock, record, slot)?;
     }
     let epoch = match record {
         Some(record) => {

@@ -50,7 +50,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
         if let Some(seating) = recorded.first().filter(|seating| updates_seats && !seating.is_empty()) {
             node.put(b"seating", seating);
         }
-        if let Some(lineage) = recorded.get(1).filter(|_| updates_seats) {
+        if updates_seats && let Some(lineage) = recorded.get(1) {
             node.put(b"lineage", lineage);
         }
         if epoch_changed && before.is_none() && has_conflict_lists {

@@ -78,7 +78,8 @@ fn acquire(
     let is_ordered = entry.is_none_or(|entry| entry != UNORDERED);
     if is_ordered {
         let votes = state.keyspace.hash(record).ok()?.is_some_and(|record| record.contains_key(&b"vote"[..]));
-        if let Some(refusal) = WaitList::of(state, lock)?.refusal(entry).filter(|_| votes) {
+        let list = WaitList::of(state, lock)?;
+        if votes && let Some(refusal) = list.refusal(entry) {
             return Some(Ok(refusal));
         }
     }

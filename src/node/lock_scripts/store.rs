@@ -85,7 +85,9 @@ impl<'a> LockStore<'a> {
     }
 
     pub(super) fn put(&mut self, name: &[u8], data: &[u8]) {
-        if let Some(record) = self.record.filter(|_| self.field(name).is_none_or(|old| old != data)) {
+        if let Some(record) = self.record
+            && self.field(name).is_none_or(|old| old != data)
+        {
             // The specification has already read the record, so the key is a hash.
             let _ = self.keyspace.put_field(record, name, data);
         }

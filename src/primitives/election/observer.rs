@@ -147,8 +147,9 @@ async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, Acquir
     let inspection = locks.inspect(name).await?;
     let lock = Overview::of(&inspection, quorum);
     if matches!(lock.state, LockState::Held | LockState::Free) {
-        let native = inspection.iter().find_map(|node| node.answer.as_ref().ok()?.counter);
-        let native = native.filter(|_| locks.capabilities().native_token).map(FencingToken::from_wire);
+        let counter = inspection.iter().find_map(|node| node.answer.as_ref().ok()?.counter);
+        let native =
+            if locks.capabilities().native_token { counter.map(FencingToken::from_wire) } else { None };
         let leader = lock.label.and_then(|label| {
             Some(Leader { token: native.or(label.token)?, value: label.text, since: label.since })
         });

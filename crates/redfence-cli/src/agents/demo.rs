@@ -192,10 +192,9 @@ impl AgentLauncher<'_> {
             ("--node-certificate", node_certificate),
             ("--node-key", node_key),
         ] {
+            let file = if self.service.embedded.is_some() { None } else { file.clone() };
             // An empty path overrides the configuration file.
-            command
-                .arg(option)
-                .arg(file.clone().filter(|_| self.service.embedded.is_none()).unwrap_or_default());
+            command.arg(option).arg(file.unwrap_or_default());
         }
         telemetry::configure_agent_metrics(self.global, &mut command, name);
         if self.global.no_upgrade_nodes {

@@ -229,8 +229,10 @@ fn report(
             trust_restarts.then(|| "restarts are trusted".to_owned()),
         ];
         text = changes.into_iter().flatten().collect::<Vec<_>>().join("; ");
-        (report.outcome, report.floor) =
-            ("amended", report.floor.max(Some(floor).filter(|floor| *floor > 0)));
+        report.outcome = "amended";
+        if floor > 0 {
+            report.floor = report.floor.max(Some(floor));
+        }
     }
     match global.json {
         true => output::json(&report)?,

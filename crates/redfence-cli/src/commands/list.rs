@@ -55,7 +55,12 @@ pub(crate) async fn run(global: &GlobalArgs, args: ListArgs) -> Result<Exit, Fai
     }
     let is_redis = locks.backend_name() == "redlock";
     let is_shown = |(_, lock): &(&String, &Overview)| !args.stale || is_stale(lock, is_redis);
-    let examined = listing.locks.iter().filter(|_| args.stale);
+    let mut leftovers = Vec::new();
+    if args.stale {
+        for (resource, lock) in &listing.locks {
+            leftovers.extend(lock.leftovers.iter().map(|owner| (resource, owner)));
+        }
+    }
     let list = ListReport {
         schema: "redfence.list/1",
         locks: listing
@@ -64,9 +69,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: ListArgs) -> Result<Exit, Fai
             .filter(is_shown)
             .map(|(resource, lock)| LockRow::of(resource, lock))
             .collect(),
-        leftovers: examined
-            .flat_map(|(resource, lock)| lock.leftovers.iter().map(move |owner| (resource, owner)))
-            .collect(),
+        leftovers,
         failed: listing.failed.iter().map(|node| (node.address.as_str(), node.answer.to_string())).collect(),
     };
     match global.json {
@@ -97,9 +100,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: ListArgs) -> Result<Exit, Fai
     let failed = list.failed.len();
     if is_redis && failed <= locks.quorum().spare() {
         let inspections = locks.inspect(PROBE_LOCK_NAME).await?;
-        if let Some(advice) = inspections
-            .advice()
-            .filter(|_| Overview::of(&inspections, locks.quorum()).state == LockState::Unknown)
+        if let Some(advice) = inspections.advice()
+            && Overview::of(&inspections, locks.quorum()).state == LockState::Unknown
         {
             let what = format!("the list may be incomplete, because no quorum votes: {advice}");
             return Err(

@@ -90,7 +90,10 @@ pub(super) async fn size_in_use(locks: &DistributedLock, resource: &str) -> Opti
 }
 
 fn size(lock: &Overview) -> Option<Size> {
-    Size::recorded(lock.holder.as_ref().filter(|_| lock.state == LockState::Held)?.parse().ok()?)
+    if lock.state != LockState::Held {
+        return None;
+    }
+    Size::recorded(lock.holder.as_ref()?.parse().ok()?)
 }
 
 fn print(status: &Status<'_>) {

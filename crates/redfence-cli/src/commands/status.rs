@@ -89,7 +89,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
         waiters: Waiter::all(&lock),
         readers: readers::of(&locks, &args.resource, &lock).await,
         // Omit an owner whose key is on no node.
-        owner: lock.holder.filter(|_| lock.held_on > 0),
+        owner: if lock.held_on > 0 { lock.holder } else { None },
         holder: Holder::of(lock.label.as_ref()),
         remaining_ms: lock.remaining.map(output::millis),
         held_on: lock.held_on,

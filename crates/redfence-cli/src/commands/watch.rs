@@ -33,7 +33,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: WatchArgs) -> Result<Exit, Fa
         let lock = Overview::of(&inspections, locks.quorum());
         let holder = Holder::of(lock.label.as_ref());
         // An attempt without a quorum is not a change of holder.
-        let owner = lock.holder.clone().filter(|_| lock.state == LockState::Held);
+        let owner = if lock.state == LockState::Held { lock.holder.clone() } else { None };
         let now = Some((lock.state, owner, holder.clone()));
         if now != last {
             let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());

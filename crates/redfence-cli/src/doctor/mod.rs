@@ -184,12 +184,16 @@ pub(crate) async fn run(global: &GlobalArgs, args: DoctorArgs) -> Result<Exit, F
     }
     findings.extend(store_findings);
     findings.extend(built_in::check_version(global));
-    let lines = node_infos.iter().map(NodeRow::of).filter(|_| members.is_empty());
+    let rows = if members.is_empty() {
+        node_infos.iter().map(NodeRow::of).collect()
+    } else {
+        members.iter().map(NodeRow::of_member).collect()
+    };
     let diagnosis = Diagnosis {
         schema: SCHEMA,
-        deployment: Deployment::of(locks.backend_name(), &node_infos).filter(|_| !is_built_in),
+        deployment: if is_built_in { None } else { Deployment::of(locks.backend_name(), &node_infos) },
         store,
-        nodes: lines.chain(members.iter().map(NodeRow::of_member)).collect(),
+        nodes: rows,
         trial_ms: test_lock.elapsed.map(millis),
         notes,
         findings: &findings,

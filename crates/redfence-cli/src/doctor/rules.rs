@@ -192,7 +192,10 @@ pub(super) fn outage(report: &Report<Result<Inspection, NodeError>>) -> Option<F
     let used = nodes().any(|node| node.record.high.is_some() || node.rejoin_in > Some(Duration::ZERO));
     // Nodes that are down have findings of their own.
     let explained = !Quorum::of(report.len()).is_reached_by(nodes().count());
-    let what = format!("no quorum votes: {}", report.advice().filter(|_| used && !explained)?);
+    if !used || explained {
+        return None;
+    }
+    let what = format!("no quorum votes: {}", report.advice()?);
     let next = remedy::next_step(report.availability());
     Some(finding(Severity::Problem, "quorum", what, "no lock can be acquired now", next))
 }

@@ -28,7 +28,7 @@ impl TestLockResult {
         // Non-voting nodes block only this client, because other clients rejoin them automatically.
         let known =
             findings.iter().any(|finding| finding.severity == Severity::Problem || finding.check == "empty");
-        if let Some(error) = self.error.as_ref().filter(|_| !known) {
+        if !known && let Some(error) = &self.error {
             let why = "no lock can be acquired now";
             let next = "do what the message says, then run redfence doctor again";
             findings.insert(0, finding(Severity::Problem, "trial", error.clone(), why, next));
@@ -53,7 +53,10 @@ pub(super) async fn run(locks: &DistributedLock, ttl: Duration) -> TestLockResul
         }
     };
     // On ZooKeeper and etcd the TTL is fixed: a failure says nothing about the nodes.
-    let error = guard.extend(ttl).await.err().filter(|_| !locks.capabilities().fixed_ttl);
+    let error = match guard.extend(ttl).await {
+        Err(error) if !locks.capabilities().fixed_ttl => Some(error),
+        _ => None,
+    };
     let released = guard.release().await;
     let elapsed = error.is_none().then(|| clock.now().since(started_at));
     TestLockResult {

@@ -55,7 +55,10 @@ pub(super) async fn apply(
         )
         .next("to write it anyway, pass --bytes"));
     }
-    let Some((_, format)) = text.filter(|_| !old.is_empty()) else { return Ok(output) };
+    if old.is_empty() {
+        return Ok(output);
+    }
+    let Some((_, format)) = text else { return Ok(output) };
     match str::from_utf8(&output) {
         Ok(new) if !new.contains('\0') => Ok(format.encode(new)),
         _ => Err(Failure::new(

@@ -11,7 +11,7 @@ pub(super) fn overview(overview: &Overview) {
     }
     let row = |lock: &HeldLock| {
         let left = if lock.state == "held" { seconds(lock.ms_left) } else { lock.state.clone() };
-        let purpose = lock.purpose.clone().filter(|_| lock.purpose != lock.agent);
+        let purpose = if lock.purpose == lock.agent { None } else { lock.purpose.clone() };
         [
             lock.name.clone(),
             text(&lock.agent),

@@ -31,7 +31,8 @@ impl RemoteStore {
         fence: Option<&Fence>,
         options: Fetch<'_>,
     ) -> Result<wire::Read, StoreError> {
-        let (fence, Fetch { embeddings, reserve, renew, .. }) = (fence.cloned().map(wire::Fence), options);
+        let fence = fence.cloned().map(wire::Fence);
+        let Fetch { embeddings, reserve, renew, .. } = options;
         self.pool.call(Request::Fetch { key: key.to_owned(), fence, embeddings, reserve, renew }).await
     }
 }

@@ -60,7 +60,10 @@ impl StoreService {
             let mut line = Vec::new();
             stream.read_until(b'\n', &mut line).await?;
             // Discard an incomplete request: its client assumes that it was not executed.
-            let Some(store) = self.store.upgrade().filter(|_| line.ends_with(b"\n")) else { return Ok(()) };
+            if !line.ends_with(b"\n") {
+                return Ok(());
+            }
+            let Some(store) = self.store.upgrade() else { return Ok(()) };
             let decode = || serde_json::from_slice(&line);
             let mut response = match if line.len() > BUFFER_BYTES { block_in_place(decode) } else { decode() }
             {

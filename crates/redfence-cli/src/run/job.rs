@@ -121,7 +121,9 @@ impl Job {
                 },
             }
         };
-        self.tree.command.take_if(|_| matches!(event, Event::Ended(_)));
+        if matches!(event, Event::Ended(_)) {
+            self.tree.command = None;
+        }
         event
     }
 

@@ -228,11 +228,12 @@ async fn not_acquired(locks: &DistributedLock, error: AcquireError, args: &RunAr
         return Err(Failure::new(Exit::NotAcquired, error).next("try again; the command was not started"));
     }
     let held = matches!(error, AcquireError::Contended { .. });
-    match args.conflict_exit_code.filter(|_| held) {
+    let conflict_exit_code = if held { args.conflict_exit_code } else { None };
+    match conflict_exit_code {
         Some(0) => Ok(Exit::Ok),
         code => {
             let mut failure = crate::failure::not_acquired(locks, error).await;
-            if let Some(permits) = args.permits.filter(|_| held) {
+            if held && let Some(permits) = args.permits {
                 failure =
                     failure.note(format!("all {permits} permits are held, or reserved for earlier waiters"));
                 let status = format!("redfence status RESOURCE --permits {permits}");

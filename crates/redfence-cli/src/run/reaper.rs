@@ -97,7 +97,10 @@ async fn run(socket: UnixStream) -> io::Result<()> {
     let tree = ProcessTree { root: getpid(), shared_root: false, group, command };
     let reaper = Reaper { channel, tree, signals, clock };
     let dismissed = reaper.monitor(launch.kill_at.map(Timestamp::from_micros)).await;
-    launch.state_directory.filter(|_| !dismissed).map_or(Ok(()), std::fs::remove_dir_all)
+    if !dismissed && let Some(directory) = launch.state_directory {
+        std::fs::remove_dir_all(directory)?;
+    }
+    Ok(())
 }
 
 fn spawn(launch: &Launch) -> LaunchResult {
@@ -150,7 +153,10 @@ impl Reaper {
                 instruction = self.channel.receive(), if supervised => match instruction {
                     Some(Instruction::KillAt(at)) => deadline = deadline.and(Some(Timestamp::from_micros(at))),
                     Some(Instruction::Exit) => return true,
-                    None => (supervised, killing) = (false, deadline.is_some()),
+                    None => {
+                        supervised = false;
+                        killing = deadline.is_some();
+                    }
                 },
                 Some(()) = expiry, if !killing && !gone => {
                     killing = true;
@@ -172,7 +178,9 @@ impl Reaper {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
                 Ok(Some((child, status))) if Some(child) == self.tree.command => {
-                    self.tree.command.take_if(|_| !status.stopped());
+                    if !status.stopped() {
+                        self.tree.command = None;
+                    }
                     self.channel.send(&event_of(status));
                 }
                 Ok(Some(_)) => {}

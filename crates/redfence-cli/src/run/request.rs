@@ -28,7 +28,10 @@ impl<'a> Request<'a> {
     pub(super) fn new(locks: &'a DistributedLock, args: &'a RunArgs, hold: &'a MinHold) -> Self {
         // Omit the command's arguments, because every client that can inspect the lock sees the label.
         let program = args.command.first().and_then(|program| Path::new(program).file_name());
-        let program = program.filter(|_| !args.leader).unwrap_or_default().to_string_lossy();
+        let program = match program {
+            Some(program) if !args.leader => program.to_string_lossy(),
+            _ => "".into(),
+        };
         let label = args.value.as_ref().or(args.label.as_ref());
         Self { locks, args, hold, label: label.cloned().unwrap_or_else(|| holder::process_label(&program)) }
     }

@@ -255,7 +255,9 @@ impl RunningJob<'_> {
             );
             return (outcome, false);
         }
-        if let Some(names) = remaining.filter(|_| self.daemons == Daemons::Warn) {
+        if self.daemons == Daemons::Warn
+            && let Some(names) = remaining
+        {
             note!(
                 "warning: daemons of the command keep running without the lock: {names}; choose with --daemons keep or stop"
             );

@@ -54,7 +54,10 @@ impl ProcessTree {
         let mut results = Vec::new();
         for process in &processes {
             let in_group = process.group == self.group.as_raw_pid();
-            results.extend(group.take_if(|_| in_group).map(|group| kill_process_group(group, signal)));
+            // One signal reaches the whole group, so send it only for the first member.
+            if in_group && let Some(group) = group.take() {
+                results.push(kill_process_group(group, signal));
+            }
             // Also send SIGKILL directly: the process may have left the group since it was listed, and must
             // not outlive its children.
             if !in_group || signal == Signal::KILL {

@@ -81,10 +81,12 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
             blocked_name = Some(name);
         }
     }
-    for index in (0..MAX_READERS).filter(|_| args.write) {
-        if blocked_name.is_none() && encloses(&reader_name(&args.resource, index)).await {
-            blocked_name = Some(&args.resource);
-            why = "a read lock cannot be upgraded";
+    if args.write {
+        for index in 0..MAX_READERS {
+            if blocked_name.is_none() && encloses(&reader_name(&args.resource, index)).await {
+                blocked_name = Some(&args.resource);
+                why = "a read lock cannot be upgraded";
+            }
         }
     }
     let Some(lock_name) = blocked_name else { return Ok(()) };
@@ -102,5 +104,5 @@ pub(crate) async fn is_held_by_enclosing_run(locks: &DistributedLock, lock_name:
 /// The owner value of the lock, if it is known to be held.
 pub(super) async fn holder(locks: &DistributedLock, lock_name: &str) -> Option<String> {
     let lock = Overview::of(&locks.inspect(lock_name).await.ok()?, locks.quorum());
-    lock.holder.filter(|_| lock.state == LockState::Held)
+    if lock.state == LockState::Held { lock.holder } else { None }
 }

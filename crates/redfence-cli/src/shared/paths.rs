@@ -140,9 +140,9 @@ impl ServerPaths {
                 self.directory.display()
             ));
         }
-        let has_conflicting_server = match self.requested.parent().filter(|_| settings.is_stateless()) {
-            Some(parent) => files::has_clients(parent),
-            None => self.requested.read_dir().into_iter().flatten().flatten().any(|entry| {
+        let has_conflicting_server = match self.requested.parent() {
+            Some(parent) if settings.is_stateless() => files::has_clients(parent),
+            _ => self.requested.read_dir().into_iter().flatten().flatten().any(|entry| {
                 let is_digest = |name: &[u8]| name.len() == 16 && name.iter().all(u8::is_ascii_hexdigit);
                 is_digest(entry.file_name().as_bytes()) && files::has_clients(&entry.path())
             }),

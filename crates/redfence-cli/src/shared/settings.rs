@@ -24,8 +24,9 @@ pub(super) struct Settings {
 impl Settings {
     /// The configuration file does not count, because Python does not read it.
     pub(super) fn of(global: &GlobalArgs) -> Self {
-        let given = |key, value: Option<&String>| {
-            value.filter(|_| !global.from_file.contains_key(key)).cloned().unwrap_or_default()
+        let given = |key, value: Option<&String>| match value {
+            Some(value) if !global.from_file.contains_key(key) => value.clone(),
+            _ => String::new(),
         };
         let backend = given("backend", global.backend.as_ref()).trim().to_owned();
         let store = match global.store_url.as_deref().map(str::trim).filter(|url| !url.is_empty()) {

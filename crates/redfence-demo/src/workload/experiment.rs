@@ -156,7 +156,9 @@ impl Experiment {
             return Err(ExperimentError::NeedsEmbeddedNodes(fault));
         }
         let not_tcp = self.nodes.iter().position(|url| !url.trim().starts_with("redis://"));
-        if let Some(index) = not_tcp.filter(|_| fault.needs_tcp()) {
+        if fault.needs_tcp()
+            && let Some(index) = not_tcp
+        {
             return Err(ExperimentError::NotTcp { fault, node: index + 1 });
         }
         if given < min {

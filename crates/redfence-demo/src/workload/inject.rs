@@ -319,7 +319,9 @@ impl FaultTargets {
         }
         // The workers' clients also rejoin nodes. Wait until that is complete, so that the next fault starts
         // with all nodes voting.
-        if let Some(locks) = self.locks.as_ref().filter(|_| self.fenced) {
+        if self.fenced
+            && let Some(locks) = &self.locks
+        {
             while !locks.admin().join(|_| {}).await.is_ok_and(|joined| joined.outcome.is_settled()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -173,7 +173,7 @@ impl Worker {
         guard: Option<&LockGuard>,
         fault: Option<HolderFault>,
     ) -> Result<AttemptOutcome, ExperimentError> {
-        let token = guard.filter(|_| self.fenced).and_then(|guard| guard.token());
+        let token = if self.fenced { guard.and_then(|guard| guard.token()) } else { None };
         let CounterReply::Value(value) = self.counter.read(token).await? else {
             return Ok(self.count_rejection());
         };

@@ -111,8 +111,7 @@ impl Session {
         let version = self.repeat(&mut call).await?;
         self.partial_reads().note_edit(Text::Value(&edit.key), version);
         let mut applied = json!({ "version": version });
-        let item = append.as_deref().filter(|_| *json);
-        if let Some(error) = item.and_then(json_error) {
+        if *json && let Some(error) = append.as_deref().and_then(json_error) {
             let hint = format!(
                 "The item is not valid JSON ({error}), so it was added as a text. If you meant an object or a list, \
                  remove that text before you append it again."

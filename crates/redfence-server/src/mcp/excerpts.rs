@@ -47,7 +47,10 @@ pub(super) fn fit_page(items: &mut Vec<Value>, field: &str, max_bytes: Option<u3
     };
     let whole = items.iter().take_while(fits).count();
     items.truncate(whole.max(1));
-    let Some(first) = items.first_mut().filter(|_| whole == 0) else { return false };
+    if whole > 0 {
+        return false;
+    }
+    let Some(first) = items.first_mut() else { return false };
     truncate(first, field, 0, max_bytes);
     true
 }

@@ -205,7 +205,9 @@ impl Session {
 
     async fn status(&self, Status { resource, lock_id }: &Status) -> Result<Value, Refusal> {
         let mut overview = self.inspect(resource).await?;
-        if let Some(name) = self.file_lock_name(resource).filter(|_| overview.state == LockState::Free) {
+        if let Some(name) = self.file_lock_name(resource)
+            && overview.state == LockState::Free
+        {
             overview = self.inspect(&name).await?;
         }
         self.verify_by_name(resource).await;

@@ -19,7 +19,10 @@ pub(super) fn lock_name(project: &Path, name: &str) -> String {
 
 /// Like [`lock_name`], for a prefix of lock names.
 pub(super) fn lock_prefix(project: &Path, prefix: &str) -> String {
-    let Some(end) = prefix.rfind('/').filter(|_| !prefix.contains("://")) else { return prefix.to_owned() };
+    if prefix.contains("://") {
+        return prefix.to_owned();
+    }
+    let Some(end) = prefix.rfind('/') else { return prefix.to_owned() };
     let (directory, rest) = prefix.split_at(end + 1);
     match lock_name(project, directory).as_str() {
         _ if Path::new(prefix) == project => String::new(),
@@ -40,7 +43,9 @@ fn resolve(path: &mut PathBuf, rest: &Path, links: &mut u32) {
             Component::ParentDir => drop(path.pop()),
             part => path.push(part),
         }
-        if let Some(target) = path.read_link().ok().filter(|_| *links < MAX_LINKS) {
+        if let Ok(target) = path.read_link()
+            && *links < MAX_LINKS
+        {
             *links += 1;
             path.pop();
             resolve(path, &target, links);

@@ -186,7 +186,7 @@ async fn page_of_tasks(
 
 fn open_task_json(task: &OpenTask) -> Value {
     let state = task.state().to_string();
-    let holder = task.holder.as_ref().filter(|_| task.claimed);
+    let holder = if task.claimed { task.holder.as_ref() } else { None };
     let listed = json!({ "task": task.task, "state": state, "holder": holder });
     with_error(with_text(listed, "payload", Some(&task.payload)), task.error.as_deref())
 }

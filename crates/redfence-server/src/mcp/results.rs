@@ -67,7 +67,7 @@ impl Session {
         }
         let checked = self.check_results(&call, &under_claim, &mut results).await;
         // Without results, a lock has nothing to protect.
-        let lock_id = call.lock_id.filter(|_| !results.is_empty());
+        let lock_id = if results.is_empty() { None } else { call.lock_id };
         let attempt = lock_id.unwrap_or_default().as_bytes();
         let mut write = self.service.completion(queue, claim, &results, attempt, call.is_keyed)?;
         let outcome = match &checked {

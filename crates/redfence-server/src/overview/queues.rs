@@ -51,8 +51,8 @@ fn open_task(task: OpenTask, now: SystemTime) -> TaskState {
     TaskState {
         state: task.state().to_string(),
         age_ms: task.since.map(|since| millis_between(since, now)),
-        ms_left: task.claimed_until.filter(|_| task.claimed).map(|until| millis_between(now, until)),
-        agent: task.holder.filter(|_| task.claimed),
+        ms_left: if task.claimed { task.claimed_until.map(|until| millis_between(now, until)) } else { None },
+        agent: if task.claimed { task.holder } else { None },
         task: task.task,
         attempts: task.claims,
         error: task.error,

@@ -147,7 +147,8 @@ impl BufferCharge {
         if bytes <= self.bytes.max(MAX_UNCOUNTED_BYTES) {
             return Ok(());
         }
-        let (more, BufferBudget { limit, used }) = (bytes - self.bytes, &*self.buffers);
+        let more = bytes - self.bytes;
+        let BufferBudget { limit, used } = &*self.buffers;
         let add = |used: usize| used.checked_add(more).filter(|sum| sum <= limit || used == self.bytes);
         used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| budget_exhausted())?;
         metrics::gauge!(BUFFERED_BYTES).increment(more as f64);

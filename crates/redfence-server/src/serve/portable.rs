@@ -291,7 +291,8 @@ impl PortableHandle {
         let mut status = self.status.subscribe();
         let clock = &self.registry.service.clock;
         loop {
-            let (validity, LeaseStatus { extensions, end }) = (self.validity(), *status.borrow_and_update());
+            let validity = self.validity();
+            let LeaseStatus { extensions, end } = *status.borrow_and_update();
             match end {
                 Some(reason) => return Err(reason),
                 None if extensions > known => return Ok(()),

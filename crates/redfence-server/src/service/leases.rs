@@ -185,7 +185,10 @@ impl LocalLeases {
         if let Some(label) = &overview.label {
             return Some(label.text.clone());
         }
-        let owner = overview.holder.as_ref().filter(|_| overview.state == LockState::Held)?;
+        if overview.state != LockState::Held {
+            return None;
+        }
+        let owner = overview.holder.as_ref()?;
         let is_holder = |lease: &Lease| lease.resource() == lock_name && lease.owner().to_string() == *owner;
         self.held().values().find(|held| is_holder(&held.lease)).map(|held| held.options.holder.clone())
     }

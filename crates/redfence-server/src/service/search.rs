@@ -29,7 +29,7 @@ impl Search<'_> {
         let mut query = Query::prefix(self.prefix).limit(limit).max_bytes(PAGE_BYTES);
         query.after = self.after.map(str::to_owned);
         let page = store.search(&query).await?;
-        let end = page.entries.last().filter(|_| page.more).map(|entry| entry.key.clone());
+        let end = if page.more { page.entries.last().map(|entry| entry.key.clone()) } else { None };
         // The phrase may be in the stored bytes, or only in their decoded JSON strings.
         let found = page.entries.into_iter().filter(|entry| {
             phrase.is_empty()

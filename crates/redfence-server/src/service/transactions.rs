@@ -36,10 +36,12 @@ impl Service {
         idempotency_key: &[u8],
         attempt: &[u8],
     ) -> Result<Write<'a, SeveralValues<'a>>, StoreError> {
-        let Some(&first_key) = changes.keys().next().filter(|_| changes.len() <= MAX_KEYS) else {
-            return Err(StoreError::Invalid {
-                problem: format!("a transaction must have 1 to {MAX_KEYS} keys"),
-            });
+        let first_key = match changes.keys().next() {
+            Some(&key) if changes.len() <= MAX_KEYS => key,
+            _ => {
+                let problem = format!("a transaction must have 1 to {MAX_KEYS} keys");
+                return Err(StoreError::Invalid { problem });
+            }
         };
         if !store.capabilities().transactions {
             let what = "a write of several keys needs a store with transactions".to_owned();

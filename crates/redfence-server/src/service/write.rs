@@ -181,8 +181,10 @@ impl<'a, T: Transaction> Write<'a, T> {
                 other => other?,
             };
             let waited = clock.now().since(started);
-            let check = index.checked_sub(puts.len() + metadata.len()).filter(|_| !priorities.is_empty());
-            if let Some(check) = check {
+            // The checks of priorities come last in the commit, after the puts and their metadata.
+            if !priorities.is_empty()
+                && let Some(check) = index.checked_sub(puts.len() + metadata.len())
+            {
                 let turn = self.turn.map(|caller| caller.name);
                 let store = &**self.service.memory.store();
                 let Some(blocked) = priorities.refused(store, check, &written, turn).await? else { continue };
@@ -307,7 +309,7 @@ impl<'a, T: Transaction> Write<'a, T> {
                 // Read without checking the claim, because a resent write that was already applied must be
                 // confirmed even after the claim has ended.
                 let keeps = put.embeddings == Embeddings::Keep;
-                let kept_version = put.expected.filter(|_| keeps);
+                let kept_version = if keeps { put.expected } else { None };
                 let computed = embeddings
                     .optional_within(&**memory.store(), put.key, value, kept_version, timeout)
                     .await?;
@@ -364,7 +366,8 @@ impl<'a, T: Transaction> Write<'a, T> {
                 Read::Fenced { seen } => return Ok(WriteOutcome::Fenced { key, seen }),
             },
         };
-        let value = value.filter(|_| part.is_some_and(|part| part.may_read));
+        let may_read = part.is_some_and(|part| part.may_read);
+        let value = if may_read { value } else { None };
         Ok(WriteOutcome::Conflict { key, version, value, reserved })
     }
 }

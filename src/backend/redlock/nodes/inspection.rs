@@ -60,7 +60,7 @@ impl Cluster {
         let needs_current_format = writable && fenced && !self.upgrade_nodes;
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
-            let rejoin_in = survey.remaining(node).filter(|_| fenced);
+            let rejoin_in = if fenced { survey.remaining(node) } else { None };
             let answer = answer.and_then(|(HandshakeReply { probe, .. }, inspection)| {
                 if fenced && survey.replaced().union(survey.superseded()).contains(node) {
                     return Err(NodeError::Replaced);

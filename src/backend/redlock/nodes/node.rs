@@ -247,7 +247,9 @@ impl Node {
         }
         self.check_moves(connection);
         let before = std::mem::replace(&mut self.handshake_state().unusable_reason, unusable_reason.clone());
-        if let Some(unusable_reason) = unusable_reason.as_ref().filter(|_| before != unusable_reason) {
+        if before != unusable_reason
+            && let Some(unusable_reason) = &unusable_reason
+        {
             tracing::error!(node = %self.address, objection = %unusable_reason, "this node cannot be used");
         }
         if let (None, Some(terms), Some(high)) = (&unusable_reason, record.terms, record.high) {

@@ -145,7 +145,9 @@ impl NodePipeline {
             self.refusal().map_or(Ok(()), Err)?;
             // Check the primary before sending, so that no key is left on a server that may have been
             // replaced.
-            if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {
+            if first.is_acquisition()
+                && let Some(replicas) = connection.replicas()
+            {
                 Box::pin(replicas.check_still_primary(&mut connection.clone())).await?;
             }
             let (bytes, commands) = self.pipeline.queue(node.id, &connection, generation);
@@ -219,9 +221,10 @@ impl NodePipeline {
     /// Waits for the node's replicas, and voids the answers if that fails. A grant, an extension, a check or
     /// a tombstone counts only if it would survive a failover, or is known to precede any failover (`R19`).
     async fn replicated(&self, connection: Connection, mut answers: Vec<Answer>) -> Vec<Answer> {
-        let Some(replicas) = connection.replicas().filter(|_| answers.iter().any(counts)) else {
+        let Some(replicas) = connection.replicas() else { return answers };
+        if !answers.iter().any(counts) {
             return answers;
-        };
+        }
         // An extension that found a longer TTL wrote nothing. Another connection wrote that TTL, and `WAIT`
         // covers only this connection's writes and what precedes them, so a dummy write is needed.
         let wrote_nothing =

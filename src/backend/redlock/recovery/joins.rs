@@ -101,9 +101,9 @@ impl Joins {
             if !self.start() {
                 // Wait for the next run. Clients that bootstrap the same nodes at once interrupt each other,
                 // and only a new probe shows whether one of them succeeded.
-                let Some(at) = self.state.lock().schedule.again(goal, began).filter(|_| self.may_run())
-                else {
-                    return false;
+                let at = match self.state.lock().schedule.again(goal, began) {
+                    Some(at) if self.may_run() => at,
+                    _ => return false,
                 };
                 limit = limit.min(at.since(clock.now()));
             }
@@ -183,7 +183,8 @@ impl Joins {
             }
         }
         let has_non_voters = report.count(|answer| *answer == NodeAnswer::Empty) > 0;
-        report.with_availability(schedule.obstacle(self.cluster.clock.now()).filter(|_| has_non_voters))
+        let obstacle = schedule.obstacle(self.cluster.clock.now());
+        report.with_availability(if has_non_voters { obstacle } else { None })
     }
 }
 

@@ -23,8 +23,11 @@ impl Newcomers {
         let seat = seating.as_ref().map(|seating| seating.seat);
         match record.epoch {
             Some(_) => history.seat = seat,
-            // A node of an interrupted bootstrap has a counter, so it is no newcomer.
-            None => (history.was_empty, history.former_seat) = (record.high.is_none(), seat),
+            None => {
+                // A node of an interrupted bootstrap has a counter, so it is no newcomer.
+                history.was_empty = record.high.is_none();
+                history.former_seat = seat;
+            }
         }
     }
 

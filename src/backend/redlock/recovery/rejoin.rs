@@ -87,17 +87,16 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
         on_step: F,
         on_seen: G,
     ) -> (JoinOutcome, Self) {
-        let ((series, newcomers, stand_ins, refused), reported) = (Default::default(), JoinStep::Probe);
         let mut runs = Self {
             cluster,
             join_options,
             on_step,
             on_seen,
-            series,
-            newcomers,
-            reported,
-            stand_ins,
-            refused,
+            series: Series::default(),
+            newcomers: Newcomers::default(),
+            reported: JoinStep::Probe,
+            stand_ins: BTreeMap::new(),
+            refused: BTreeMap::new(),
             stragglers,
             superseded: NodeSet::EMPTY,
         };
@@ -189,10 +188,15 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     /// The run gives way to another, or waits for a quarantine.
     fn waiting(&mut self, survey: &Survey) {
         let all = self.cluster.quorum.all();
-        let left =
-            all.iter().filter_map(|node| survey.remaining(node)).max().filter(|_| !survey.needs_rejoin());
+        let left = if survey.needs_rejoin() {
+            None
+        } else {
+            all.iter().filter_map(|node| survey.remaining(node)).max()
+        };
         self.seen(survey, left.is_some());
-        if let Some(left) = left.filter(|_| !matches!(self.reported, JoinStep::Wait(_))) {
+        if let Some(left) = left
+            && !matches!(self.reported, JoinStep::Wait(_))
+        {
             self.report(JoinStep::Wait(left));
         }
     }
@@ -285,7 +289,9 @@ fn execute(
             // connection's own time limit still applies.
             Command::Read { .. } | Command::Write { .. } => node.execute(command, None, round).await,
         };
-        if let Some(connection) = node.link.current().filter(|_| reconnects) {
+        if let Some(connection) = node.link.current()
+            && reconnects
+        {
             node.link.close(connection, "its address may lead to another server now");
         }
         response

@@ -88,7 +88,10 @@ impl Link {
 
     /// An error that names the setup step which is delaying the connection, once it has taken a while.
     pub(crate) fn delay(&self) -> Option<NodeError> {
-        let step = self.slot.network.setup.slow_step().filter(|_| self.current().is_none())?;
+        let step = self.slot.network.setup.slow_step()?;
+        if self.current().is_some() {
+            return None;
+        }
         Some(NodeError::Unreachable(with_tls_hint(step)))
     }
 
@@ -142,7 +145,8 @@ impl Link {
         &self,
         work: impl FnOnce(Connection) -> F,
     ) -> Option<T> {
-        let (Opener { dialer, clock, limits, .. }, setup) = (self.opener(), &self.slot.network.setup);
+        let Opener { dialer, clock, limits, .. } = self.opener();
+        let setup = &self.slot.network.setup;
         let working = async {
             let (stream, peer, _) = dialer.dial(&dialer.locate().await.ok()?.address).await.ok()?;
             let connection = Connection::new(Arc::clone(clock), peer, None);

@@ -6,6 +6,9 @@ use redis::{ErrorKind, PushKind, RedisError, Value};
 /// Deeper values are refused, so that a server cannot exhaust the stack.
 const MAX_DEPTH: u8 = 32;
 
+/// The bytes with which a RESP3 value can begin.
+const TYPE_BYTES: &[u8] = b":$*>~%|=!+-_,#(";
+
 #[derive(Debug)]
 pub(super) enum Unparsed {
     Incomplete,
@@ -24,7 +27,10 @@ fn value(input: &mut &[u8], depth: u8) -> Result<Value, Unparsed> {
     let invalid = || Unparsed::Invalid((ErrorKind::Parse, "the reply is not RESP3").into());
     let start = *input;
     let kind = *input.first().ok_or(Unparsed::Incomplete)?;
-    let depth = depth.checked_sub(1).filter(|_| b":$*>~%|=!+-_,#(".contains(&kind)).ok_or_else(invalid)?;
+    if depth == 0 || !TYPE_BYTES.contains(&kind) {
+        return Err(invalid());
+    }
+    let depth = depth - 1;
     let end = start.windows(2).position(|pair| pair == b"\r\n").ok_or(Unparsed::Incomplete)?;
     *input = &start[end + 2..];
     let number =

@@ -142,7 +142,8 @@ impl WaiterSender {
 
     /// `None` if the node denies the request.
     async fn send(&self, node: &Node, request: Request) -> Result<Option<Value>, NodeError> {
-        let (notifications, Keys { lock, layout, .. }) = (&node.context.notifications, &self.keys);
+        let notifications = &node.context.notifications;
+        let Keys { lock, layout, .. } = &self.keys;
         let sending = node.link.with_connection(|connection, generation| async move {
             let answer = async {
                 match request {
@@ -207,7 +208,8 @@ pub(crate) struct WaitListClient {
 
 impl WaitListClient {
     pub(crate) fn new(cluster: &Arc<Cluster>, lock_name: &str, config: Config, label: Option<&str>) -> Self {
-        let (keys, (input_sender, inputs)) = (cluster.keys(lock_name), unbounded_channel());
+        let keys = cluster.keys(lock_name);
+        let (input_sender, inputs) = unbounded_channel();
         let (client, serial) =
             cluster.notifications.open(keys.slot, &keys.channel, input_sender.clone(), || cluster.fresh_id());
         let label = Label::new(label.unwrap_or_default(), cluster.clock.unix_micros()).written();

@@ -79,7 +79,8 @@ pub(super) fn outcomes<'a>(
     reply: &'a Value,
 ) -> Option<impl Iterator<Item = Outcome<'a>>> {
     let (epoch, listed) = reply.as_sequence()?.split_first()?;
-    let (epoch, (mut listed, rest)) = (text(epoch)?.parse().ok()?, listed.as_chunks::<2>());
+    let epoch = text(epoch)?.parse().ok()?;
+    let (mut listed, rest) = listed.as_chunks::<2>();
     // Reject the whole reply if an index is malformed or out of order. Otherwise a member that failed could
     // be taken for a success.
     let in_order = |before, [index, _]: &[Value; 2]| match index {

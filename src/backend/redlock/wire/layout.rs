@@ -107,7 +107,10 @@ impl Layout {
 
     /// The script of a fenced grant. `info_denied`: scripts cannot see the server's incarnation.
     pub(super) fn acquire(&self, info_denied: bool) -> &CachedScript {
-        self.acquire_above_clock.as_ref().filter(|_| info_denied).unwrap_or(self.get(Script::Acquire))
+        match &self.acquire_above_clock {
+            Some(script) if info_denied => script,
+            _ => self.get(Script::Acquire),
+        }
     }
 }
 

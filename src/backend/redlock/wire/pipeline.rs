@@ -85,7 +85,7 @@ impl Pipeline {
                 !info_denied && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
             };
             for members in self.requests.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
-                let batch = Kind::of(&members[0]).filter(|_| members.len() > 1);
+                let batch = if members.len() > 1 { Kind::of(&members[0]) } else { None };
                 let encoded = batch.map_or_else(
                     || members[0].command(info_denied, false),
                     |kind| kind.command(members, false),

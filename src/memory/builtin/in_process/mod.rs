@@ -158,7 +158,8 @@ impl Store for InProcessStore {
         let now = now();
         for key in keys {
             let metadata = state.metadata(key)?;
-            if let Some(ttl) = metadata.ttl.filter(|_| !metadata.is_expired(now))
+            if let Some(ttl) = metadata.ttl
+                && !metadata.is_expired(now)
                 && let Some(stored) = state.take(key)
             {
                 state.insert(
@@ -289,7 +290,7 @@ impl InProcessTables {
             if !pager.push(Entry {
                 score,
                 embeddings,
-                source: stored.source.clone().filter(|_| query.embeddings),
+                source: if query.embeddings { stored.source.clone() } else { None },
                 ..stored.metadata.entry(key.clone(), stored.value.clone())
             }) {
                 break;
@@ -334,10 +335,12 @@ impl Tables for InProcessTables {
 
     fn read_entry(&self, key: &str, embeddings: bool) -> Result<Read<Entry>, StoreError> {
         let stored = self.values.get(key);
-        let source = stored.filter(|_| embeddings).and_then(|stored| stored.source.clone());
-        let embeddings = stored.filter(|_| embeddings).map(|stored| stored.embeddings.clone());
+        let (source, embeddings) = match stored {
+            Some(stored) if embeddings => (stored.source.clone(), stored.embeddings.clone()),
+            _ => (None, Vec::new()),
+        };
         let value = stored.map(|stored| stored.value.clone());
-        Ok(with_source(self.metadata(key)?.read(key, value, embeddings.unwrap_or_default()), source))
+        Ok(with_source(self.metadata(key)?.read(key, value, embeddings), source))
     }
 
     fn put(

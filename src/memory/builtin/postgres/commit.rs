@@ -54,8 +54,11 @@ impl ComputedParams {
             params.components.extend(computed.vectors.iter().flatten());
         }
         // Supplied embeddings take precedence, and the commit then locks the dimension itself.
-        let first = params.dimensions.iter().copied().find(|dimension| *dimension > 0);
-        Self { dimension: first.filter(|_| batch.dimension.is_none()), ..params }
+        let dimension = match batch.dimension {
+            Some(_) => None,
+            None => params.dimensions.iter().copied().find(|dimension| *dimension > 0),
+        };
+        Self { dimension, ..params }
     }
 
     fn params(&self) -> [(&(dyn ToSql + Sync), Type); 8] {

@@ -18,10 +18,10 @@ pub(super) enum SideEffect {
 
 /// Converts a server or connection error. A write's outcome is unknown unless the server rolled it back.
 pub(super) fn convert_error(store: &str, effect: SideEffect, error: Error) -> StoreError {
-    let class = classify(&error).filter(|_| effect == SideEffect::None || is_rollback(&error));
-    match class {
-        Some(class) => class.into_store_error(store, error),
-        None => no_reply_error(store, effect, error),
+    let had_no_effect = effect == SideEffect::None || is_rollback(&error);
+    match classify(&error) {
+        Some(class) if had_no_effect => class.into_store_error(store, error),
+        _ => no_reply_error(store, effect, error),
     }
 }
 

@@ -148,8 +148,10 @@ impl SearchStatement {
 
     /// A condition that a row's embeddings have the query's model, if it names one.
     pub(super) fn ranked_source(&mut self, transport: &Transport, query: &Query) -> String {
-        let model = query.model.clone().filter(|_| transport.has_sources);
-        model.map(|model| sources::ranked_by(&self.bind(model, Type::TEXT))).unwrap_or_default()
+        match &query.model {
+            Some(model) if transport.has_sources => sources::ranked_by(&self.bind(model.clone(), Type::TEXT)),
+            _ => String::new(),
+        }
     }
 
     /// Returns a query for keys and distances that includes the `needed` nearest keys. It yields no distances if

@@ -87,7 +87,7 @@ impl ServerSettings {
 
     /// Identifies the server process if it is a primary.
     pub(super) fn primary_id(&self) -> Option<String> {
-        self.field("run_id").filter(|_| !self.is_replica())
+        if self.is_replica() { None } else { self.field("run_id") }
     }
 
     /// The settings under which the server forgets writes, and for which the store refuses them (`R33`).

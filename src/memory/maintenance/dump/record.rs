@@ -66,7 +66,7 @@ pub(super) fn write_record(out: &mut dyn Write, entry: &Entry) -> io::Result<()>
     let record = Record {
         key: entry.key.clone(),
         value,
-        text: text.filter(|_| value.is_none()).map(str::to_owned),
+        text: if value.is_none() { text.map(str::to_owned) } else { None },
         base64: text.is_none().then(|| STANDARD.encode(&entry.value)),
         version: Some(entry.version),
         created_at_us: entry.created_at.map(since_epoch),

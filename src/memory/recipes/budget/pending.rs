@@ -82,9 +82,10 @@ impl PendingCalls {
         let now = clock.now();
         let limit = store.request_timeout() / 2;
         let mut queues = self.queues();
-        let Some(CallQueue { calls, .. }) = queues.get_mut(key).filter(|_| cause.is_retryable()) else {
+        let Some(CallQueue { calls, .. }) = queues.get_mut(key) else { return };
+        if !cause.is_retryable() {
             return;
-        };
+        }
         let overdue = calls.iter().take_while(|pending| now.since(pending.arrived_at) >= limit).count();
         for pending in calls.drain(..overdue) {
             let store = store.name().to_owned();

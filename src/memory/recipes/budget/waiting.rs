@@ -81,9 +81,10 @@ impl Budget {
     /// Errors in reading the account are left for `reserve` to report.
     async fn must_wait(&self, amount: u64) -> Result<bool, BudgetError> {
         let is_insufficient = self.stored_account().await.is_ok_and(|account| account.available() < amount);
-        let Some(key) = self.idempotency_key.as_ref().filter(|_| is_insufficient) else {
-            return Ok(is_insufficient);
-        };
+        if !is_insufficient {
+            return Ok(false);
+        }
+        let Some(key) = &self.idempotency_key else { return Ok(true) };
         let receipt = self.keyed_call(key, &Request::Reserve(amount))?.receipt;
         Ok(transaction::read(&self.memory, &receipt.key).await.map_err(BudgetError::memory)?.0.is_none())
     }

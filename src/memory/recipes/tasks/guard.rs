@@ -119,8 +119,10 @@ impl TaskQueue {
 
 fn checked_ttl(ttl: Duration) -> Result<Ttl, StoreError> {
     let min = Drift::default().min_ttl();
-    let whole = u64::try_from(ttl.as_millis()).ok().and_then(Ttl::from_millis).filter(|_| ttl >= min);
-    whole.ok_or_else(|| invalid(format!("a renewed claim needs a TTL of {min:?} to 24 days, not {ttl:?}")))
+    match u64::try_from(ttl.as_millis()).ok().and_then(Ttl::from_millis) {
+        Some(whole) if ttl >= min => Ok(whole),
+        _ => Err(invalid(format!("a renewed claim needs a TTL of {min:?} to 24 days, not {ttl:?}"))),
+    }
 }
 
 impl ClaimGuard {

@@ -128,7 +128,12 @@ impl TaskQueue {
         }
         let mut writes = self.writes_to_save(task, &mut record, base_version)?;
         let key = self.old_key(task);
-        writes.extend(self.move_marker(&key).filter(|_| has_transactions(&self.memory)));
+        // Without transactions, `move_task` has already written the marker.
+        if let Some(marker) = self.move_marker(&key)
+            && has_transactions(&self.memory)
+        {
+            writes.push(marker);
+        }
         writes.push(Write::forget(key).expecting(version));
         Ok(writes)
     }

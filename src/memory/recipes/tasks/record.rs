@@ -262,7 +262,10 @@ impl Record {
 
     /// Why the latest failed attempt has failed, if that is known.
     pub(super) fn last_error(&self, now: u64) -> Option<String> {
-        self.expiry_error().filter(|_| self.time <= now).or_else(|| self.error.clone())
+        match self.expiry_error() {
+            Some(error) if self.time <= now => Some(error),
+            _ => self.error.clone(),
+        }
     }
 
     /// Since when the task is in its present state, if that is known.

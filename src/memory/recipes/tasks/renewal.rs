@@ -71,8 +71,10 @@ impl Renewal {
                 let Claim { task, number, .. } = renewal.claim;
                 let refused =
                     matches!(event, Event::Failed(AcquireFailure::PlaceLost | AcquireFailure::Unavailable));
-                let expired = TaskError::Lost { task, number, reason: LostReason::Expired };
-                return Err(renewal.last_error.filter(|_| refused).unwrap_or(expired));
+                return Err(match renewal.last_error {
+                    Some(error) if refused => error,
+                    _ => TaskError::Lost { task, number, reason: LostReason::Expired },
+                });
             }
         };
         let Self { queue, claim, .. } = &renewal;

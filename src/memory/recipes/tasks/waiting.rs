@@ -80,7 +80,10 @@ impl TaskQueue {
                 let claim = Claim { task, payload: payload.bytes, number };
                 return Ok(Some(Claimed { claim, attempt, waited, has_ended: payload.has_claim_ended }));
             }
-            let Some(poll) = poll.as_ref().filter(|_| waited < timeout) else { break };
+            if waited >= timeout {
+                break;
+            }
+            let Some(poll) = &poll else { break };
             let remaining = || timeout.saturating_sub(clock.now().since(started));
             // The others have polled for this waiter. But a task that was claimed meanwhile may have gone to an
             // earlier copy of this call, and then the answer is in its receipt.

@@ -123,7 +123,10 @@ pub(super) async fn acquire_problem(
         _ => return Problem::stopping(),
     };
     let reason = matches!(error, AcquireError::Unusable { .. }).then(|| "unusable".to_owned());
-    Problem::new(status, code, &error).with(|document| (document.nodes, document.reason) = (nodes, reason))
+    Problem::new(status, code, &error).with(|document| {
+        document.nodes = nodes;
+        document.reason = reason;
+    })
 }
 
 /// The longest time until the lock expires on a quorum of nodes unless it is extended, in milliseconds.

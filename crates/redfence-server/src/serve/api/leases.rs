@@ -123,7 +123,10 @@ impl Lease {
         started: Timestamp,
         server: &ServerState,
     ) -> Result<Self, Problem> {
-        let permit = parse_permit(held.lock_name()).filter(|_| matches!(target.kind, LeaseKind::Permit(_)));
+        let permit = match target.kind {
+            LeaseKind::Permit(_) => parse_permit(held.lock_name()),
+            _ => None,
+        };
         Ok(Self {
             lease_id: held.id(),
             resource: matches!(target.kind, LeaseKind::Read | LeaseKind::All(_))

@@ -67,6 +67,8 @@ pub(super) fn admitted_wait(
     wait_ms: u64,
 ) -> Result<(Duration, Option<OwnedSemaphorePermit>), Problem> {
     let wait = checked_wait(wait_ms)?;
-    let permit = server.capacity.waiter_permit().ok().filter(|_| !wait.is_zero());
-    Ok((if permit.is_some() { wait } else { Duration::ZERO }, permit))
+    match server.capacity.waiter_permit() {
+        Ok(permit) if !wait.is_zero() => Ok((wait, Some(permit))),
+        _ => Ok((Duration::ZERO, None)),
+    }
 }

@@ -215,7 +215,7 @@ pub(super) async fn search(
     if criteria.refresh_ttl {
         reader.refresh(&page.entries).await.map_err(|error| store_problem(&error))?;
     }
-    let next = page.entries.last().filter(|_| page.more && by_key).map(|entry| entry.key.clone());
+    let next = if page.more && by_key { page.entries.last().map(|entry| entry.key.clone()) } else { None };
     Ok(Json(Matches {
         items: page.entries.into_iter().map(Record::from).collect(),
         more: page.more,

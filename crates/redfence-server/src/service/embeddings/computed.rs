@@ -46,9 +46,11 @@ impl Computed {
 
     /// `put` with these embeddings, and any other put that must be committed with it.
     pub fn add_to<'a>(&'a self, put: Put<'a>, store: &dyn Store) -> (Put<'a>, Option<Put<'a>>) {
-        match self.source.as_ref().filter(|_| store.capabilities().computed_embeddings) {
-            Some(source) => (put.computed(&self.vectors, source), None),
-            None => (put.embeddings(&self.vectors), self.metadata()),
+        match &self.source {
+            Some(source) if store.capabilities().computed_embeddings => {
+                (put.computed(&self.vectors, source), None)
+            }
+            _ => (put.embeddings(&self.vectors), self.metadata()),
         }
     }
 

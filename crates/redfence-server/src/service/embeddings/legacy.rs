@@ -62,7 +62,8 @@ async fn convert(store: &dyn Store, marker: &Entry) -> Result<(), StoreError> {
     let source;
     let mut puts = vec![Put::forget(&marker.key).expecting(marker.version)];
     if let Read::Value { value: entry, version } = &read
-        && let Some(state) = state_by(&marker.value, entry).filter(|_| entry.source.is_none())
+        && entry.source.is_none()
+        && let Some(state) = state_by(&marker.value, entry)
     {
         source = EmbeddingSource::empty(state);
         puts.push(Put::attach(entry, &entry.embeddings, &source).expecting(*version));

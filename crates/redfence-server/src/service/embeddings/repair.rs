@@ -75,7 +75,7 @@ pub(in super::super) async fn run(store: Weak<dyn Store>, embedder: Embedder) {
                 || idle_ticks >= IDLE_TICKS)
         {
             let failure = repair.pass(&*store, &endpoint).await.err();
-            if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
+            if !is_failing && let Some(error) = &failure {
                 tracing::warn!(%error, "missing embeddings will be computed later");
             }
             idle_ticks = 0;
