@@ -97,7 +97,8 @@ impl<'a> Waiting<'a> {
 
     /// Attempts and waits until the lock is acquired or the machine gives up.
     pub(crate) async fn acquire(&mut self) -> Result<LeaseHandle, AcquireError> {
-        let (options, clock) = (self.options, self.backend.clock());
+        let options = self.options;
+        let clock = self.backend.clock();
         loop {
             let precedence = self.next().await?;
             let error = match self.backend.attempt(options, &precedence, options.queue_wait(clock)).await {
@@ -110,7 +111,11 @@ impl<'a> Waiting<'a> {
             // If too few nodes answered this attempt, keep the previous error, which is more informative.
             let is_over = options.deadline.is_some_and(|at| at <= clock.now());
             let is_inconclusive = error.is_undecided() || (is_over && error.is_cut_short());
-            self.failed(options.latest_error.get().filter(|_| is_inconclusive).unwrap_or(error))?;
+            let error = match options.latest_error.get() {
+                Some(earlier) if is_inconclusive => earlier,
+                _ => error,
+            };
+            self.failed(error)?;
         }
     }
 
@@ -143,7 +148,8 @@ impl<'a> Waiting<'a> {
         {
             self.handle(input);
         }
-        let (error, quorum) = (self.with_elapsed(error), self.config.quorum);
+        let error = self.with_elapsed(error);
+        let quorum = self.config.quorum;
         let failure = match &error {
             AcquireError::Contended { report, .. } => Failure::Contended {
                 free_in: quorum.free_after(&mut report.remaining_ttls()),
@@ -181,13 +187,15 @@ impl<'a> Waiting<'a> {
     fn wait(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let clock = self.backend.clock();
-            let (mut armed, mut timer) = (None, pin!(until(clock, None)));
+            let mut armed = None;
+            let mut timer = pin!(until(clock, None));
             while self.step.is_none() {
                 let timeout = self.machine.poll_timeout(&self.config);
                 if std::mem::replace(&mut armed, timeout) != timeout {
                     timer.set(until(clock, timeout));
                 }
-                let (wait_list, holder) = (&mut self.wait_list, &self.local_holder);
+                let wait_list = &mut self.wait_list;
+                let holder = &self.local_holder;
                 let input = tokio::select! {
                     biased;
                     Some(input) = async { wait_list.as_mut()?.inputs.recv().await } => input,
@@ -207,10 +215,14 @@ impl<'a> Waiting<'a> {
         let now = self.backend.clock().now();
         match input {
             Input::Notice(_, Notice::Go) => {
-                (self.freed, self.is_busy) = (Some(now), self.is_busy || !self.follows)
+                self.freed = Some(now);
+                self.is_busy |= !self.follows;
             }
             Input::Released(_) => self.freed = Some(now),
-            Input::Vacated => (self.freed, self.local_holder) = (Some(now), None),
+            Input::Vacated => {
+                self.freed = Some(now);
+                self.local_holder = None;
+            }
             Input::Reply(node, reply) => {
                 if let Reply::Listed(Standing { position, obstacle, .. }) = reply {
                     self.is_busy |= position > 0 || matches!(obstacle, Some(Obstacle::Turn(_)));
@@ -229,10 +241,13 @@ impl<'a> Waiting<'a> {
 
     fn perform(&mut self, Output { enter, ticket, subscribe, denied, step }: Output) {
         self.step = step;
-        let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
+        let Some(redlock) = self.redlock else { return };
+        let needs_wait_list = denied || !enter.union(subscribe).is_empty();
+        if !needs_wait_list {
             return;
-        };
-        let (lock_name, label) = (&self.options.lock_name, self.options.label.as_deref());
+        }
+        let lock_name = &self.options.lock_name;
+        let label = self.options.label.as_deref();
         let open = || Box::new(WaitListClient::new(&redlock.cluster, lock_name, self.config.list(), label));
         let wait_list = self.wait_list.get_or_insert_with(open);
         wait_list.enter(enter, ticket);

@@ -24,7 +24,7 @@ use core::hash::{Hash, Hasher};
 use super::plan::{JoinOutcome, Plan, Start, Step};
 use crate::mutant::hook;
 use crate::values::tally::MAX_NODES;
-use crate::values::{MAX_NUMBER, Record, Terms};
+use crate::values::{MAX_COUNTER, Record, Terms};
 use crate::{ByNode, NodeId, NodeSet, Quorum, Request};
 
 /// One join, on up to `MAX` nodes. It never waits.
@@ -111,7 +111,7 @@ impl<const MAX: usize> Join<MAX> {
             Phase::Raising => Request::Raise { from, epoch },
             Phase::Admitting => Request::Admit { epoch, floor: self.floor(), terms: self.cluster_settings() },
             Phase::Probing | Phase::ProbingAgain | Phase::Done => {
-                Request::Greet { longest: self.plan.longest }
+                Request::Handshake { longest: self.plan.longest }
             }
         }
     }
@@ -212,7 +212,7 @@ impl<const MAX: usize> Join<MAX> {
             return self.ask(Phase::Probing, self.quorum.all());
         }
         match self.phase {
-            _ if is_lost => self.done(JoinOutcome::NumbersLost { known }),
+            _ if is_lost => self.done(JoinOutcome::CountersLost { known }),
             _ if voters.is_empty() => self.claim(self.quorum.all()),
             Phase::Probing => self.ask(Phase::Revoking, voters),
             _ => self.done(JoinOutcome::Stopped { at: voters }),
@@ -240,7 +240,8 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn after_second_probe(&mut self) -> Step {
-        let (claimed, voters) = (self.showing_claim(), self.voters());
+        let claimed = self.showing_claim();
+        let voters = self.voters();
         if self.is_bootstrap() {
             let new = claimed.intersection(self.with(Counters::Missing));
             return if !self.can_bootstrap(claimed) {
@@ -298,7 +299,7 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn admit(&mut self) -> Step {
-        if self.floor() >= MAX_NUMBER {
+        if self.floor() >= MAX_COUNTER {
             return self.done(JoinOutcome::Exhausted);
         }
         self.ask(Phase::Admitting, self.claimed)
@@ -306,7 +307,8 @@ impl<const MAX: usize> Join<MAX> {
 
     fn after_admissions(&mut self) -> Step {
         let admitted = self.claimed.intersection(self.raised());
-        let (epoch, floor) = (self.plan.epoch, self.floor());
+        let epoch = self.plan.epoch;
+        let floor = self.floor();
         self.done(match self.is_bootstrap() {
             true if self.quorum.is_reached_by(admitted.len()) => JoinOutcome::Started { floor },
             false if !admitted.is_empty() => JoinOutcome::Joined { admitted, epoch, floor },
@@ -389,12 +391,14 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     pub(crate) fn ask(&mut self, phase: Phase, nodes: NodeSet) -> Step {
-        (self.phase, self.asked) = (phase, nodes);
+        self.phase = phase;
+        self.asked = nodes;
         Step::Ask(nodes)
     }
 
     fn done(&mut self, outcome: JoinOutcome) -> Step {
-        (self.phase, self.asked) = (Phase::Done, NodeSet::EMPTY);
+        self.phase = Phase::Done;
+        self.asked = NodeSet::EMPTY;
         Step::Done(outcome)
     }
 }

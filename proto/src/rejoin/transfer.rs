@@ -125,7 +125,8 @@ impl Transfer {
     }
 
     pub(super) fn command(&self, node: NodeId) -> Command {
-        let (epoch, quarantine) = (self.epoch, self.quarantine);
+        let epoch = self.epoch;
+        let quarantine = self.quarantine;
         match self.tasks.get(&node) {
             Some(Task::Read { after, .. }) => {
                 Command::Read { epoch, claimed: self.targets.contains(node), after: after.clone() }
@@ -144,7 +145,7 @@ impl Transfer {
                 if self.stage == Stage::FirstRead && self.sources.contains(node) && counts {
                     self.quarantine = self.quarantine.max(page.quarantine);
                 }
-                for (at, &Entry { ref kind, owner, life: remaining_ttl }) in page.entries.iter().enumerate() {
+                for (at, &Entry { ref kind, owner, remaining_ttl }) in page.entries.iter().enumerate() {
                     match *kind {
                         Kind::Lease(ref name) => {
                             found.insert(name.clone(), (Owners::of(&page.entries, at), remaining_ttl));
@@ -212,7 +213,8 @@ impl Transfer {
             entries.extend(owners.entries(name, owners.value(), *remaining_ttl));
         };
         let is_first = stage == Stage::Write;
-        let (mut tasks, mut next) = (BTreeMap::new(), stage);
+        let mut tasks = BTreeMap::new();
+        let mut next = stage;
         for node in self.targets.iter() {
             let mut entries = Vec::new();
             for (name, (owners, _)) in self.target_leases.get(&node).into_iter().flatten() {
@@ -220,7 +222,7 @@ impl Transfer {
                     None => entries.push(Entry {
                         kind: Kind::Lease(name.clone()),
                         owner: owners.value(),
-                        life: 0,
+                        remaining_ttl: 0,
                     }),
                     Some(need) if owners.exceeds(&need.0) && !is_first => {
                         copy(&mut entries, name, need);
@@ -234,7 +236,7 @@ impl Transfer {
                 let tombstone = |(&owner, &(remaining_ttl, ending))| Entry {
                     kind: Kind::Tombstone(ending),
                     owner,
-                    life: remaining_ttl,
+                    remaining_ttl,
                 };
                 entries.extend(self.tombstones.iter().map(tombstone));
             }
@@ -242,7 +244,8 @@ impl Transfer {
                 tasks.insert(node, Task::Write(entries));
             }
         }
-        (self.stage, self.tasks) = (next, tasks);
+        self.stage = next;
+        self.tasks = tasks;
     }
 
     /// The key that a target needs for this lock, if any.

@@ -22,7 +22,7 @@ use crate::lease::{Command, DriverLease, Label, Lease, ReleaseReport};
 #[cfg(feature = "metrics")]
 use crate::proto::NodeId;
 use crate::proto::queue::{
-    AcquireFailure, Campaign, Config, Enqueued, Event, ExtendFailure, Fault, Input, Output,
+    AcquireFailure, Config, Enqueued, Event, ExtendFailure, Fault, Input, Output, QueuedAcquisition,
 };
 use crate::proto::redlock::{LostReason, ReleaseOutcome};
 use crate::proto::{Owner, Timestamp};
@@ -105,7 +105,9 @@ impl PendingRequests {
 
     /// Cancels all requests except `request`.
     fn cancel(&mut self) {
-        (self.wait_until_first, self.renewal, self.watch) = (None, None, None);
+        self.wait_until_first = None;
+        self.renewal = None;
+        self.watch = None;
     }
 }
 
@@ -141,7 +143,7 @@ enum Exit {
 pub(super) struct Driver<C> {
     contender: Arc<C>,
     params: AcquisitionParams,
-    machine: Campaign,
+    machine: QueuedAcquisition,
     start: Timestamp,
     outputs: Vec<Output>,
     in_flight: PendingRequests,
@@ -173,8 +175,9 @@ impl<C: Contender> Driver<C> {
         let (progress, progress_receiver) = mpsc::unbounded_channel();
         let start = params.clock.now();
         let mut outputs = Vec::new();
-        let machine = Campaign::new(&params.config, start, &mut outputs);
-        let (lock_name, config) = (params.lock_name.as_str(), &params.config);
+        let machine = QueuedAcquisition::new(&params.config, start, &mut outputs);
+        let lock_name = params.lock_name.as_str();
+        let config = &params.config;
         params.record(QueueStep::Start { resource: lock_name, config, now: start });
         params.record_outputs(&outputs);
         let current_span = CurrentSpan::new(spans::attempt(lock_name, params.owner));
@@ -295,7 +298,8 @@ impl<C: Contender> Driver<C> {
     fn write_label(&mut self) {
         let Some(text) = &self.params.label else { return };
         let label = self.label.get_or_insert_with(|| Label::new(text, self.params.clock.unix_micros()));
-        let (label, contender) = (label.clone(), Arc::clone(&self.contender));
+        let label = label.clone();
+        let contender = Arc::clone(&self.contender);
         self.label_task = Some(tokio::spawn(async move { contender.write_label(&label).await }));
     }
 
@@ -363,7 +367,9 @@ impl<C: Contender> Driver<C> {
     ) -> impl Future<Output = Result<T, QueueError>> + Send + use<C, T, F> {
         let span = self.current_span.span().in_scope(|| spans::request(C::SERVICE, C::SERVICE, name));
         #[cfg(feature = "metrics")]
-        let (clock, asked) = (Arc::clone(&self.params.clock), self.params.clock.now());
+        let clock = Arc::clone(&self.params.clock);
+        #[cfg(feature = "metrics")]
+        let asked = clock.now();
         async move {
             let reply = future.await;
             let error = error_kind(&reply);
@@ -392,7 +398,8 @@ impl<C: Contender> Driver<C> {
             Reply::Left(reply) => Input::Left(self.convert_reply(reply)),
         };
         self.handle(input);
-        let (lock_name, owner) = (self.params.lock_name.as_str(), self.params.owner.short());
+        let lock_name = self.params.lock_name.as_str();
+        let owner = self.params.owner.short();
         tracing::debug!(resource = lock_name, owner, answer = %input, "service answered");
         if matches!(input, Input::Left(Err(Fault::Failed))) && self.machine.is_done() {
             tracing::warn!(
@@ -447,7 +454,8 @@ impl<C: Contender> Driver<C> {
 
     /// Logs an event, and passes it to the caller.
     fn handle_event(&mut self, event: Event) {
-        let (lock_name, owner) = (self.params.lock_name.as_str(), self.params.owner.short());
+        let lock_name = self.params.lock_name.as_str();
+        let owner = self.params.owner.short();
         let clock = &self.params.clock;
         let elapsed = clock.now().since(self.start);
         match event {
@@ -466,7 +474,8 @@ impl<C: Contender> Driver<C> {
                     tracing::debug!(resource = lock_name, owner, ?handoff, "taken over");
                     metered!(handed_off(C::SERVICE, handoff));
                 }
-                let (lock_name, clock) = (lock_name.to_owned(), Arc::clone(clock));
+                let lock_name = lock_name.to_owned();
+                let clock = Arc::clone(clock);
                 let lease = Lease::new(lock_name, self.params.owner, Some(token), valid_until, cap, clock);
                 self.lease = Some(DriverLease::new(lease.clone()));
                 self.current_span.end("acquired");

@@ -5,8 +5,9 @@
 //! clock, from *before* the last request that the service confirmed (`R3`), and still needs the token (`R9`).
 //!
 //! Each back end implements the traits in `service`. `driver` runs the state machine of one acquisition
-//! ([`Campaign`](crate::proto::queue::Campaign)) over them. `endpoint` parses addresses, and `names` encodes
-//! lock names. `simulation` tests the driver in virtual time, against a specification of such a service.
+//! ([`QueuedAcquisition`](crate::proto::queue::QueuedAcquisition)) over them. `endpoint` parses addresses,
+//! and `names` encodes lock names. `simulation` tests the driver in virtual time, against a specification of
+//! such a service.
 
 mod driver;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
@@ -263,7 +264,9 @@ impl<S: Service> Queue<S> {
     fn error(&self, options: &AcquireOptions, failed: Failed, waited: Duration) -> AcquireError {
         let lock_name = options.lock_name.clone();
         let quorum = Quorum::of(self.service.endpoints().len());
-        let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), 1);
+        let needed = quorum.needed();
+        let nodes = quorum.nodes();
+        let attempts = 1;
         let Failed { reason, report } = failed;
         match reason {
             AcquireFailure::Contended => {

@@ -27,7 +27,8 @@ pub(crate) fn encoded(name: &str) -> String {
 
 /// Reverses [`encoded`]. Returns `None` for invalid input.
 pub(crate) fn decoded(text: &str) -> Option<String> {
-    let (mut name, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut name = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     loop {
         rest = match rest {
             [] => return String::from_utf8(name).ok(),
@@ -66,7 +67,7 @@ pub(crate) fn holder(path: &str, value: &[u8], expires: bool, token: i64) -> Ins
         (owner, label) if expires && owner.parse::<Owner>().is_ok() => (owner, label),
         _ => (path.to_owned(), None),
     };
-    Inspection { holder: Some(holder), number: u64::try_from(token).ok(), label, ..Inspection::free() }
+    Inspection { holder: Some(holder), counter: u64::try_from(token).ok(), label, ..Inspection::free() }
 }
 
 #[cfg(test)]

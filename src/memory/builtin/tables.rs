@@ -5,7 +5,9 @@
 
 use redfence_proto::memory::REMEMBERED_FOR;
 use redfence_proto::memory::embeddings::is_same_value;
-use redfence_proto::memory::fencing::{self, Fencing, LockToken, Mark, Needed, Participant, Refusal};
+use redfence_proto::memory::fencing::{
+    self, Fencing, HighWaterMark, LockToken, Needed, Participant, Refusal,
+};
 
 use super::batch::{PutKind, ValidatedCommit, ValidatedPut};
 use crate::memory::store::embedding_source::ComputedEmbeddings;
@@ -18,7 +20,7 @@ const EXTRA_IDS_PURGED_PER_COMMIT: usize = 64;
 /// One lock's mark on a key, and the version that its token has read, if any.
 #[derive(Clone)]
 pub(in crate::memory) struct RecordedToken {
-    pub(in crate::memory) mark: Mark,
+    pub(in crate::memory) mark: HighWaterMark,
     pub(in crate::memory) read_version: Option<u64>,
 }
 
@@ -161,7 +163,8 @@ pub(in crate::memory) fn change_backend<T: Tables>(
 }
 
 fn find_replay<T: Tables>(tables: &T, batch: &ValidatedCommit) -> Result<Option<Committed>, T::Error> {
-    let (mut versions, mut first) = (Vec::new(), None);
+    let mut versions = Vec::new();
+    let mut first = None;
     for put in &batch.puts {
         let (version, receipt) = tables.find_operation(&put.key, batch.operation_id)?.unzip();
         versions.push(version.unwrap_or(0));
@@ -222,7 +225,7 @@ fn apply<T: Tables>(
         PutKind::Check => {
             let is_unchanged =
                 is_same_value((put.origin.version, put.origin.updated), (old.version, old.updated));
-            if let Some(computed) = put.computed.filter(|_| is_unchanged) {
+            if is_unchanged && let Some(computed) = put.computed {
                 tables.set_computed(&put.key, computed)?;
             }
             return Ok(0);

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::node::dispatch::{Call, integer};
 use crate::node::reply::{ErrorReply, Reply};
-use crate::proto::values::MAX_NUMBER;
+use crate::proto::values::MAX_COUNTER;
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
     let args = call.args;
     let (pairs, []) = args[2..].as_chunks::<2>() else { return Err(ErrorReply::SYNTAX) };
-    let score = |word: &Bytes| u64::try_from(integer(word)?).ok().filter(|score| *score <= MAX_NUMBER);
+    let score = |word: &Bytes| u64::try_from(integer(word)?).ok().filter(|score| *score <= MAX_COUNTER);
     let scores: Option<Vec<_>> = pairs.iter().map(|[word, _]| score(word)).collect();
     let scores =
         scores.ok_or(ErrorReply::new("ERR this node supports only whole scores from 0 to 2^53 - 1"))?;
@@ -38,7 +38,8 @@ pub(super) fn zrange(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
         5 if call.word(4) == "withscores" => true,
         _ => return Err(ErrorReply::SYNTAX),
     };
-    let (start, stop) = (call.integer(2)?, call.integer(3)?);
+    let start = call.integer(2)?;
+    let stop = call.integer(3)?;
     let members = call.state.keyspace.sorted_set(&call.args[1])?;
     let len = members.map_or(0, |members| members.len() as i64);
     let [start, stop] = [start, stop].map(|index| if index < 0 { index + len } else { index });
@@ -71,9 +72,13 @@ pub(super) fn zrangebylex(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
 }
 
 fn range<'a>(call: &'a Call<'_>) -> Result<impl Iterator<Item = &'a Bytes> + use<'a>, ErrorReply> {
-    let (min, max) = (&call.args[2], &call.args[3]);
-    let (from, to) = ((bound(min)?, Bound::Unbounded), (Bound::Unbounded, bound(max)?));
-    let members = call.state.keyspace.sorted_set(&call.args[1])?.filter(|_| min != "+" && max != "-");
+    let min = &call.args[2];
+    let max = &call.args[3];
+    let from = (bound(min)?, Bound::Unbounded);
+    let to = (Bound::Unbounded, bound(max)?);
+    let members = call.state.keyspace.sorted_set(&call.args[1])?;
+    // `bound` reads both signs as unbounded, but nothing lies above `+` or below `-`.
+    let members = if min == "+" || max == "-" { None } else { members };
     let members = members.map(|members| members.by_member(from)).into_iter().flatten();
     Ok(members.take_while(move |member| to.contains(*member)))
 }

@@ -15,12 +15,17 @@ use crate::proto::wait::waitlist::scripts::TURN_PREFIX;
 
 pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     let members = batch::members(script, keys, argv)?;
-    let (record, grants) = (keys.get(members.len()), script == Script::AcquireMany);
+    let record = keys.get(members.len());
+    let grants = script == Script::AcquireMany;
     // The whole call is left to Lua if any member would be.
     for Member { lock, detail, .. } in &members {
         str::from_utf8(lock).ok()?;
         WaitList::of(state, lock)?;
-        LockStore::new(state, lock, record, detail.filter(|_| grants).map_or(&[], |slot| &slot[..]))?;
+        let slot: &[u8] = match detail {
+            Some(slot) if grants => slot,
+            _ => &[],
+        };
+        LockStore::new(state, lock, record, slot)?;
     }
     let epoch = match record {
         Some(record) => {
@@ -43,7 +48,7 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
         let member_reply =
             execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
         let usual = match batch::usual(member.operation, epoch) {
-            Some(redlock::Reply::Vote(vote)) => Reply::bulk(format!("{} {epoch}", vote.number)),
+            Some(redlock::Reply::Vote(vote)) => Reply::bulk(format!("{} {epoch}", vote.counter)),
             Some(redlock::Reply::Held { remaining_ttl, .. }) => {
                 Reply::bulk(format!("{remaining_ttl} {epoch}"))
             }

@@ -74,7 +74,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
     let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());
     let broken = known.filter_map(|node| node.broken.as_ref()).max_by_key(|reason| reason.since);
     let broken = broken.map(|reason| Holder::of(Some(reason)));
-    let (advice, availability) = (inspections.advice(), inspections.availability());
+    let advice = inspections.advice();
+    let availability = inspections.availability();
     let remedy = remedy::of_errors(inspections.iter().filter_map(|node| node.answer.as_ref().err()));
     let mut nodes: Vec<_> = inspections.into_iter().map(node_status).collect();
     if locks.backend_name() != "redlock" {
@@ -88,7 +89,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
         waiters: Waiter::all(&lock),
         readers: readers::of(&locks, &args.resource, &lock).await,
         // Omit an owner whose key is on no node.
-        owner: lock.holder.filter(|_| lock.held_on > 0),
+        owner: if lock.held_on > 0 { lock.holder } else { None },
         holder: Holder::of(lock.label.as_ref()),
         remaining_ms: lock.remaining.map(output::millis),
         held_on: lock.held_on,
@@ -148,7 +149,7 @@ fn node_status(report: NodeReport<Result<Inspection, NodeError>>) -> NodeStatus 
             state: if inspection.holder.is_some() { "held" } else { "free" },
             remaining_ms: inspection.remaining.map(output::millis),
             owner: inspection.holder,
-            number: inspection.number,
+            number: inspection.counter,
             epoch: inspection.record.epoch,
             empty: inspection.record.epoch.is_none(),
             joining: inspection.rejoining,

@@ -33,13 +33,14 @@ pub(crate) async fn run(global: &GlobalArgs, args: WatchArgs) -> Result<Exit, Fa
         let lock = Overview::of(&inspections, locks.quorum());
         let holder = Holder::of(lock.label.as_ref());
         // An attempt without a quorum is not a change of holder.
-        let owner = lock.holder.clone().filter(|_| lock.state == LockState::Held);
+        let owner = if lock.state == LockState::Held { lock.holder.clone() } else { None };
         let now = Some((lock.state, owner, holder.clone()));
         if now != last {
             let known = inspections.iter().filter_map(|node| node.answer.as_ref().ok());
-            let number = known.filter_map(|node: &Inspection| node.number).max();
+            let number = known.filter_map(|node: &Inspection| node.counter).max();
             let at = humantime::format_rfc3339_millis(clock::wall()).to_string();
-            let (state, remaining_ms) = (lock.state.to_string(), lock.remaining.map(output::millis));
+            let state = lock.state.to_string();
+            let remaining_ms = lock.remaining.map(output::millis);
             let change = LockChange { schema: "redfence.watch/1", at, state, holder, number, remaining_ms };
             print(global, &change)?;
             last = now;

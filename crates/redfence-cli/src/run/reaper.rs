@@ -97,7 +97,10 @@ async fn run(socket: UnixStream) -> io::Result<()> {
     let tree = ProcessTree { root: getpid(), shared_root: false, group, command };
     let reaper = Reaper { channel, tree, signals, clock };
     let dismissed = reaper.monitor(launch.kill_at.map(Timestamp::from_micros)).await;
-    launch.state_directory.filter(|_| !dismissed).map_or(Ok(()), std::fs::remove_dir_all)
+    if !dismissed && let Some(directory) = launch.state_directory {
+        std::fs::remove_dir_all(directory)?;
+    }
+    Ok(())
 }
 
 fn spawn(launch: &Launch) -> LaunchResult {
@@ -125,7 +128,9 @@ struct Reaper {
 impl Reaper {
     /// Monitors the job. Returns true if the supervisor sent [`Instruction::Exit`], and false if it died.
     async fn monitor(mut self, mut deadline: Option<Timestamp>) -> bool {
-        let (mut supervised, mut killing, mut gone) = (true, false, false);
+        let mut supervised = true;
+        let mut killing = false;
+        let mut gone = false;
         let mut retry = MIN_KILL_INTERVAL;
         loop {
             if killing && !gone {
@@ -148,7 +153,10 @@ impl Reaper {
                 instruction = self.channel.receive(), if supervised => match instruction {
                     Some(Instruction::KillAt(at)) => deadline = deadline.and(Some(Timestamp::from_micros(at))),
                     Some(Instruction::Exit) => return true,
-                    None => (supervised, killing) = (false, deadline.is_some()),
+                    None => {
+                        supervised = false;
+                        killing = deadline.is_some();
+                    }
                 },
                 Some(()) = expiry, if !killing && !gone => {
                     killing = true;
@@ -170,7 +178,9 @@ impl Reaper {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
                 Ok(Some((child, status))) if Some(child) == self.tree.command => {
-                    self.tree.command.take_if(|_| !status.stopped());
+                    if !status.stopped() {
+                        self.tree.command = None;
+                    }
                     self.channel.send(&event_of(status));
                 }
                 Ok(Some(_)) => {}

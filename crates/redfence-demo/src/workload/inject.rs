@@ -88,7 +88,8 @@ impl Injector {
         clock: Arc<dyn Clock>,
         targets: FaultTargets,
     ) -> Self {
-        let (mut holder_faults, mut scheduled) = (BTreeMap::new(), Vec::new());
+        let mut holder_faults = BTreeMap::new();
+        let mut scheduled = Vec::new();
         for (offset, &fault) in faults.iter().enumerate() {
             // The offset keeps two faults out of one critical section.
             let offset = offset as u64;
@@ -318,7 +319,9 @@ impl FaultTargets {
         }
         // The workers' clients also rejoin nodes. Wait until that is complete, so that the next fault starts
         // with all nodes voting.
-        if let Some(locks) = self.locks.as_ref().filter(|_| self.fenced) {
+        if self.fenced
+            && let Some(locks) = &self.locks
+        {
             while !locks.admin().join(|_| {}).await.is_ok_and(|joined| joined.outcome.is_settled()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -205,7 +205,9 @@ impl Session {
 
     async fn status(&self, Status { resource, lock_id }: &Status) -> Result<Value, Refusal> {
         let mut overview = self.inspect(resource).await?;
-        if let Some(name) = self.file_lock_name(resource).filter(|_| overview.state == LockState::Free) {
+        if let Some(name) = self.file_lock_name(resource)
+            && overview.state == LockState::Free
+        {
             overview = self.inspect(&name).await?;
         }
         self.verify_by_name(resource).await;
@@ -258,7 +260,8 @@ impl Session {
         let mut matching =
             held().filter(|&(name, _)| Some(name) > after.as_ref() && !file_locks.contains(name));
         let page = matching.by_ref().take(PAGE_SIZE).map(|(name, lock)| {
-            let (state, holder) = (lock.state.to_string(), self.service.leases.label(name, lock));
+            let state = lock.state.to_string();
+            let holder = self.service.leases.label(name, lock);
             with_holder(holder, json!({ "resource": name, "state": state }))
         });
         let page: Vec<_> = page.collect();

@@ -143,8 +143,8 @@ impl Session {
     }
 
     async fn list_tasks(&self, list: &List) -> Result<Value, Refusal> {
-        let (queue, after) =
-            (self.service.queue(&self.client, Right::Read, &list.queue)?, list.after.as_deref());
+        let queue = self.service.queue(&self.client, Right::Read, &list.queue)?;
+        let after = list.after.as_deref();
         let (mut tasks, mut next) = page_of_tasks(&queue, list.dead, after, PAGE_SIZE).await?;
         let listed = tasks.len();
         let mut is_truncated = fit_page(&mut tasks, "payload", list.max_bytes);
@@ -186,7 +186,7 @@ async fn page_of_tasks(
 
 fn open_task_json(task: &OpenTask) -> Value {
     let state = task.state().to_string();
-    let holder = task.holder.as_ref().filter(|_| task.claimed);
+    let holder = if task.claimed { task.holder.as_ref() } else { None };
     let listed = json!({ "task": task.task, "state": state, "holder": holder });
     with_error(with_text(listed, "payload", Some(&task.payload)), task.error.as_deref())
 }

@@ -40,7 +40,8 @@ impl Cluster {
         lock_name: &str,
         check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
-        let (keys, writable) = (Arc::new(self.keys(lock_name)), check != WriteCheck::None);
+        let keys = Arc::new(self.keys(lock_name));
+        let writable = check != WriteCheck::None;
         let request = |node: Arc<Node>| {
             let keys = Arc::clone(&keys);
             async move {
@@ -59,7 +60,7 @@ impl Cluster {
         let needs_current_format = writable && fenced && !self.upgrade_nodes;
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
-            let rejoin_in = survey.remaining(node).filter(|_| fenced);
+            let rejoin_in = if fenced { survey.remaining(node) } else { None };
             let answer = answer.and_then(|(HandshakeReply { probe, .. }, inspection)| {
                 if fenced && survey.replaced().union(survey.superseded()).contains(node) {
                     return Err(NodeError::Replaced);
@@ -89,8 +90,9 @@ impl Node {
         keys: &Arc<Keys>,
     ) -> Result<(HandshakeReply, Result<Inspection, NodeError>), NodeError> {
         let handshake = self.peek().await?;
-        let (record, restarts_seen, older_format) =
-            (handshake.probe.record, handshake.incarnation.is_some(), handshake.had_older_record());
+        let record = handshake.probe.record;
+        let restarts_seen = handshake.incarnation.is_some();
+        let older_format = handshake.had_older_record();
         self.link.advance();
         let inspecting = |connection: Connection, _| async move {
             self.check_server(&connection).await?;

@@ -138,13 +138,16 @@ impl NodePipeline {
     }
 
     async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
-        let (node, first) = (&self.node, self.pipeline.first());
+        let node = &self.node;
+        let first = self.pipeline.first();
         let send = |connection: Connection, generation| async move {
             node.handshake_if_due(&connection, generation, self.began, first.is_acquisition()).await?;
             self.refusal().map_or(Ok(()), Err)?;
             // Check the primary before sending, so that no key is left on a server that may have been
             // replaced.
-            if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {
+            if first.is_acquisition()
+                && let Some(replicas) = connection.replicas()
+            {
                 Box::pin(replicas.check_still_primary(&mut connection.clone())).await?;
             }
             let (bytes, commands) = self.pipeline.queue(node.id, &connection, generation);
@@ -184,7 +187,8 @@ impl NodePipeline {
         connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
-        let (node, known) = (&self.node, self.node.epoch().get().unwrap_or(0));
+        let node = &self.node;
+        let known = self.node.epoch().get().unwrap_or(0);
         // Check the server again: the request may have been sent before the handshake's result was known.
         if answers.iter().any(Answer::is_counted)
             && let Err(error) = node.check_server(connection).await.map_err(NodeError::from)
@@ -217,9 +221,10 @@ impl NodePipeline {
     /// Waits for the node's replicas, and voids the answers if that fails. A grant, an extension, a check or
     /// a tombstone counts only if it would survive a failover, or is known to precede any failover (`R19`).
     async fn replicated(&self, connection: Connection, mut answers: Vec<Answer>) -> Vec<Answer> {
-        let Some(replicas) = connection.replicas().filter(|_| answers.iter().any(counts)) else {
+        let Some(replicas) = connection.replicas() else { return answers };
+        if !answers.iter().any(counts) {
             return answers;
-        };
+        }
         // An extension that found a longer TTL wrote nothing. Another connection wrote that TTL, and `WAIT`
         // covers only this connection's writes and what precedes them, so a dummy write is needed.
         let wrote_nothing =
@@ -247,7 +252,10 @@ impl NodePipeline {
 
     /// Notes what the answers say about the node.
     fn record_answers(&self, requests: &[Arc<SessionRequest>], answers: Vec<Answer>) -> Vec<Answer> {
-        let (node, now, mut answered, mut granted) = (&self.node, self.node.context.clock.now(), false, 0);
+        let node = &self.node;
+        let now = self.node.context.clock.now();
+        let mut answered = false;
+        let mut granted = 0;
         for (request, Answer { reply, answer, .. }) in requests.iter().zip(&answers) {
             #[cfg(feature = "metrics")]
             // A panic of the user's recorder must not end the driver.

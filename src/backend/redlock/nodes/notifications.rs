@@ -125,13 +125,14 @@ impl Notifications {
         else {
             return;
         };
-        let (channel, message) = (String::from_utf8_lossy(channel), String::from_utf8_lossy(message));
+        let channel = String::from_utf8_lossy(channel);
+        let message = String::from_utf8_lossy(message);
         let state = self.state.lock();
         let deliver = |serial: u64, input, detail: &str| {
             let Some((slot, inputs)) = state.waiters.get(&serial) else { return };
             // Only redfence's notices include a counter. Other Redlock clients publish other text, or none.
             if let Some(release) = ReleaseNotice::read(detail) {
-                counters.learn_from_competitor(*slot, release.best);
+                counters.learn_from_competitor(*slot, release.max_counter);
             }
             let _ = inputs.send(input);
         };

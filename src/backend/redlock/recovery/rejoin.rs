@@ -26,7 +26,7 @@ use crate::spans;
 #[non_exhaustive]
 pub enum JoinStep {
     /// Probes all nodes.
-    Look,
+    Probe,
     /// Claims these non-voting nodes for this rejoin.
     Claim(NodeSet),
     /// Waits this long for a quarantine to end.
@@ -87,17 +87,16 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
         on_step: F,
         on_seen: G,
     ) -> (JoinOutcome, Self) {
-        let ((series, newcomers, stand_ins, refused), reported) = (Default::default(), JoinStep::Look);
         let mut runs = Self {
             cluster,
             join_options,
             on_step,
             on_seen,
-            series,
-            newcomers,
-            reported,
-            stand_ins,
-            refused,
+            series: Series::default(),
+            newcomers: Newcomers::default(),
+            reported: JoinStep::Probe,
+            stand_ins: BTreeMap::new(),
+            refused: BTreeMap::new(),
             stragglers,
             superseded: NodeSet::EMPTY,
         };
@@ -108,7 +107,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     }
 
     async fn finish(&mut self) -> JoinOutcome {
-        (self.on_step)(JoinStep::Look);
+        (self.on_step)(JoinStep::Probe);
         loop {
             let outcome = self.run().await;
             if let Some(achieved) = self.series.confirmed_by(outcome) {
@@ -133,7 +132,8 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     }
 
     async fn run(&mut self) -> JoinOutcome {
-        let (clock, mut settings) = (&*self.cluster.clock, self.cluster.rejoin(self.join_options));
+        let clock = &*self.cluster.clock;
+        let mut settings = self.cluster.rejoin(self.join_options);
         self.series.begin(&mut settings);
         settings.stragglers = self.stragglers;
         let round = self.cluster.identities.departures();
@@ -188,10 +188,15 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     /// The run gives way to another, or waits for a quarantine.
     fn waiting(&mut self, survey: &Survey) {
         let all = self.cluster.quorum.all();
-        let left =
-            all.iter().filter_map(|node| survey.remaining(node)).max().filter(|_| !survey.needs_rejoin());
+        let left = if survey.needs_rejoin() {
+            None
+        } else {
+            all.iter().filter_map(|node| survey.remaining(node)).max()
+        };
         self.seen(survey, left.is_some());
-        if let Some(left) = left.filter(|_| !matches!(self.reported, JoinStep::Wait(_))) {
+        if let Some(left) = left
+            && !matches!(self.reported, JoinStep::Wait(_))
+        {
             self.report(JoinStep::Wait(left));
         }
     }
@@ -220,7 +225,8 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
         for (id, command) in commands {
             let stand_in = self.stand_ins.get_mut(&id);
             let response = stand_in.map(|node| node.execute(&command, usize::MAX, cluster.settings.mutants));
-            let (lineage, reconnects) = (rejoin.lineage(), rejoin.reconnects());
+            let lineage = rejoin.lineage();
+            let reconnects = rejoin.reconnects();
             open.push(async move {
                 match response {
                     Some(response) => (id, Ok((response, None))),
@@ -283,7 +289,9 @@ fn execute(
             // connection's own time limit still applies.
             Command::Read { .. } | Command::Write { .. } => node.execute(command, None, round).await,
         };
-        if let Some(connection) = node.link.current().filter(|_| reconnects) {
+        if let Some(connection) = node.link.current()
+            && reconnects
+        {
             node.link.close(connection, "its address may lead to another server now");
         }
         response
@@ -294,9 +302,9 @@ fn execute(
 /// resumed a term does not know the value, and so cannot write it again.
 fn copy_leader_values(cluster: &Cluster, target: NodeId, entries: &[Entry]) {
     let target = NodeSet::from_iter([target]);
-    for Entry { kind, owner, life } in entries {
-        if matches!(kind, Kind::Lease(_)) && *life > 0 && Role::Leader.is_recorded_in(*owner) {
-            cluster.copy_label(*owner, *life, cluster.quorum.all().without(target), target);
+    for Entry { kind, owner, remaining_ttl } in entries {
+        if matches!(kind, Kind::Lease(_)) && *remaining_ttl > 0 && Role::Leader.is_recorded_in(*owner) {
+            cluster.copy_label(*owner, *remaining_ttl, cluster.quorum.all().without(target), target);
         }
     }
 }

@@ -79,12 +79,13 @@ impl Pipeline {
         let info_denied =
             connection.info_access().is_denied_to_scripts() && self.first().keys.layout.is_bounded_by_clock();
         let encoding = self.encodings[usize::from(info_denied)].get_or_init(|| {
-            let (mut encoding, mut from) = (Encoding::default(), 0);
+            let mut encoding = Encoding::default();
+            let mut from = 0;
             let together = |one: &Arc<SessionRequest>, other: &Arc<SessionRequest>| {
                 !info_denied && Kind::of(one).is_some_and(|kind| Some(kind) == Kind::of(other))
             };
             for members in self.requests.chunk_by(together).flat_map(|run| run.chunks(MAX_MEMBERS)) {
-                let batch = Kind::of(&members[0]).filter(|_| members.len() > 1);
+                let batch = if members.len() > 1 { Kind::of(&members[0]) } else { None };
                 let encoded = batch.map_or_else(
                     || members[0].command(info_denied, false),
                     |kind| kind.command(members, false),

@@ -154,10 +154,12 @@ impl Store for InProcessStore {
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
         keys.iter().try_for_each(|key| checked_key(key).map(drop))?;
-        let (mut state, now) = (self.state(), now());
+        let mut state = self.state();
+        let now = now();
         for key in keys {
             let metadata = state.metadata(key)?;
-            if let Some(ttl) = metadata.ttl.filter(|_| !metadata.is_expired(now))
+            if let Some(ttl) = metadata.ttl
+                && !metadata.is_expired(now)
                 && let Some(stored) = state.take(key)
             {
                 state.insert(
@@ -288,7 +290,7 @@ impl InProcessTables {
             if !pager.push(Entry {
                 score,
                 embeddings,
-                source: stored.source.clone().filter(|_| query.embeddings),
+                source: if query.embeddings { stored.source.clone() } else { None },
                 ..stored.metadata.entry(key.clone(), stored.value.clone())
             }) {
                 break;
@@ -333,10 +335,12 @@ impl Tables for InProcessTables {
 
     fn read_entry(&self, key: &str, embeddings: bool) -> Result<Read<Entry>, StoreError> {
         let stored = self.values.get(key);
-        let source = stored.filter(|_| embeddings).and_then(|stored| stored.source.clone());
-        let embeddings = stored.filter(|_| embeddings).map(|stored| stored.embeddings.clone());
+        let (source, embeddings) = match stored {
+            Some(stored) if embeddings => (stored.source.clone(), stored.embeddings.clone()),
+            _ => (None, Vec::new()),
+        };
         let value = stored.map(|stored| stored.value.clone());
-        Ok(with_source(self.metadata(key)?.read(key, value, embeddings.unwrap_or_default()), source))
+        Ok(with_source(self.metadata(key)?.read(key, value, embeddings), source))
     }
 
     fn put(
@@ -426,7 +430,8 @@ impl Tables for InProcessTables {
     }
 
     fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, StoreError> {
-        let (cutoff, mut dropped) = (tables::history_cutoff(now), 0);
+        let cutoff = tables::history_cutoff(now);
+        let mut dropped = 0;
         while dropped < limit
             && self
                 .history_expiry
@@ -449,9 +454,12 @@ impl Tables for InProcessTables {
 }
 
 fn cosine(a: &[f32], b: &[f32]) -> f64 {
-    let (mut ab, mut aa, mut bb) = (0.0, 0.0, 0.0);
+    let mut ab = 0.0;
+    let mut aa = 0.0;
+    let mut bb = 0.0;
     for (a, b) in a.iter().zip(b) {
-        let (a, b) = (f64::from(*a), f64::from(*b));
+        let a = f64::from(*a);
+        let b = f64::from(*b);
         ab += a * b;
         aa += a * a;
         bb += b * b;

@@ -54,8 +54,11 @@ impl ComputedParams {
             params.components.extend(computed.vectors.iter().flatten());
         }
         // Supplied embeddings take precedence, and the commit then locks the dimension itself.
-        let first = params.dimensions.iter().copied().find(|dimension| *dimension > 0);
-        Self { dimension: first.filter(|_| batch.dimension.is_none()), ..params }
+        let dimension = match batch.dimension {
+            Some(_) => None,
+            None => params.dimensions.iter().copied().find(|dimension| *dimension > 0),
+        };
+        Self { dimension, ..params }
     }
 
     fn params(&self) -> [(&(dyn ToSql + Sync), Type); 8] {
@@ -125,7 +128,8 @@ pub(super) async fn commit(transport: &Transport, batch: &ValidatedCommit) -> Re
 }
 
 fn outcome(row: &Row, batch: &ValidatedCommit) -> Option<Result<Committed, StoreError>> {
-    let (detail, payload) = (get::<&str>(row, "said"), get::<Vec<u8>>(row, "payload"));
+    let detail = get::<&str>(row, "said");
+    let payload = get::<Vec<u8>>(row, "payload");
     let index = get::<i32>(row, "step").and_then(|put| usize::try_from(put - 1).ok());
     Some(match get::<&str>(row, "answer")? {
         tag @ ("ok" | "replayed") => Ok(Committed::Applied {

@@ -1,6 +1,6 @@
 //! Renews one claim in the background.
 //!
-//! [`Campaign`], the state machine of a queued acquisition on PostgreSQL, etcd or ZooKeeper, decides when to
+//! [`QueuedAcquisition`], the state machine of a lock on PostgreSQL, etcd or ZooKeeper, decides when to
 //! renew and when the claim is lost. It sees the claim as a queue entry that is first in its queue.
 
 use std::future::pending;
@@ -16,7 +16,7 @@ use crate::lease::{DriverLease, Lease};
 use crate::memory::store::fault::with_causes;
 use crate::proto::mutant::Mutants;
 use crate::proto::queue::{
-    AcquireFailure, Campaign, Config, Enqueued, Event, Fault, Input, Liveness, Output, WaitMode,
+    AcquireFailure, Config, Enqueued, Event, Fault, Input, Liveness, Output, QueuedAcquisition, WaitMode,
 };
 use crate::proto::redlock::{AutoExtend, LostReason};
 use crate::proto::{Drift, FencingToken, Owner, Timestamp, Ttl};
@@ -27,7 +27,7 @@ pub(super) struct Renewal {
     claim: Claim,
     ttl: Duration,
     config: Config,
-    acquisition: Campaign,
+    acquisition: QueuedAcquisition,
     outputs: Vec<Output>,
     /// The extension in flight, and when it was sent.
     request: Option<(Timestamp, BoxFuture<'static, Result<(), TaskError>>)>,
@@ -59,7 +59,7 @@ impl Renewal {
             mutants: Mutants::default(),
         };
         let mut outputs = Vec::new();
-        let acquisition = Campaign::new(&config, sent_at, &mut outputs);
+        let acquisition = QueuedAcquisition::new(&config, sent_at, &mut outputs);
         let token = FencingToken::from_wire(claim.number.into());
         let claim = Claim { task: claim.task.clone(), payload: Vec::new(), number: claim.number };
         let mut renewal =
@@ -71,12 +71,15 @@ impl Renewal {
                 let Claim { task, number, .. } = renewal.claim;
                 let refused =
                     matches!(event, Event::Failed(AcquireFailure::PlaceLost | AcquireFailure::Unavailable));
-                let expired = TaskError::Lost { task, number, reason: LostReason::Expired };
-                return Err(renewal.last_error.filter(|_| refused).unwrap_or(expired));
+                return Err(match renewal.last_error {
+                    Some(error) if refused => error,
+                    _ => TaskError::Lost { task, number, reason: LostReason::Expired },
+                });
             }
         };
         let Self { queue, claim, .. } = &renewal;
-        let (lock_name, clock) = (format!("{}/{}", queue.name, claim.task), queue.memory.clock.clone());
+        let lock_name = format!("{}/{}", queue.name, claim.task);
+        let clock = queue.memory.clock.clone();
         let owner = Owner::from_bits(queue.memory.new_operation().0);
         let lease = Lease::new(lock_name, owner, Some(token), valid_until, cap, clock);
         let (stop, stopped) = oneshot::channel();
@@ -91,7 +94,8 @@ impl Renewal {
                 stop = &mut stopped => break stop.is_err(),
                 event = self.next() => event,
             };
-            let (queue, task) = (&self.queue.name, &self.claim.task);
+            let queue = &self.queue.name;
+            let task = &self.claim.task;
             match event {
                 Event::Extended { valid_until, .. } => lease.prolong(valid_until),
                 Event::NotExtended { .. } => {
@@ -113,7 +117,9 @@ impl Renewal {
             && let Err(TaskError::Memory(error)) =
                 self.queue.apply_action(&self.claim, ClaimAction::Abandon { guard }).await
         {
-            let (queue, task, error) = (&self.queue.name, &self.claim.task, with_causes(&*error));
+            let queue = &self.queue.name;
+            let task = &self.claim.task;
+            let error = with_causes(&*error);
             tracing::warn!(queue, task, error, "the task was not given back; its claim is left to expire");
         }
     }
@@ -125,7 +131,9 @@ impl Renewal {
                 match self.outputs.remove(0) {
                     Output::Event(event) => return event,
                     Output::Renew { asked: sent_at } => {
-                        let (queue, claim, ttl) = (self.queue.clone(), self.claim.clone(), self.ttl);
+                        let queue = self.queue.clone();
+                        let claim = self.claim.clone();
+                        let ttl = self.ttl;
                         self.request =
                             Some((sent_at, Box::pin(async move { queue.extend(&claim, ttl).await })));
                     }
@@ -150,7 +158,8 @@ impl Renewal {
     }
 
     fn on_reply(&mut self, sent_at: Timestamp, answer: Result<(), TaskError>) -> Input {
-        (self.request, self.last_error) = (None, answer.err());
+        self.request = None;
+        self.last_error = answer.err();
         let answer = match self.last_error {
             None => Ok(()),
             Some(TaskError::Stale { .. }) => Err(Fault::Gone),

@@ -69,7 +69,8 @@ impl TaskQueue {
         let clock = &self.memory.clock;
         let waiters = &local(&self.memory).waiters;
         let poll = (!timeout.is_zero()).then(|| waiters.join(&self.name, clock.now()));
-        let (started, mut poller) = (clock.now(), None);
+        let started = clock.now();
+        let mut poller = None;
         while !cancelled.is_cancelled() {
             let waited = clock.now().since(started);
             let request = Request::Claim { holder, lease, respects_backoff };
@@ -79,7 +80,10 @@ impl TaskQueue {
                 let claim = Claim { task, payload: payload.bytes, number };
                 return Ok(Some(Claimed { claim, attempt, waited, has_ended: payload.has_claim_ended }));
             }
-            let Some(poll) = poll.as_ref().filter(|_| waited < timeout) else { break };
+            if waited >= timeout {
+                break;
+            }
+            let Some(poll) = &poll else { break };
             let remaining = || timeout.saturating_sub(clock.now().since(started));
             // The others have polled for this waiter. But a task that was claimed meanwhile may have gone to an
             // earlier copy of this call, and then the answer is in its receipt.
