@@ -23,8 +23,8 @@ impl<T: Serialize + DeserializeOwned> Content for Json<T> {}
 /// A file's JSON as a `T`. A blank file counts as missing.
 ///
 /// What the function does not change keeps its text and its order. A file with a field that `T` would drop is refused;
-/// use `#[serde(flatten)]` or `serde_json::Value` for those. `T` may omit an empty field that it reads, and
-/// writes an alias under its own name.
+/// use `#[serde(flatten)]` or `serde_json::Value` for those. A null field may be dropped, and so may an empty
+/// one that `T` reads but omits, as with `skip_serializing_if`. An alias is written under the field's own name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[allow(clippy::exhaustive_structs, reason = "only a wrapper")]
 pub struct Json<T>(pub T);
