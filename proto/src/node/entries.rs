@@ -35,10 +35,10 @@ pub fn apply<S: Entries>(store: &mut S, operation: Operation, mutants: Mutants) 
         Operation::End { owner, tombstone } => end(store, owner, tombstone, mutants),
         Operation::AcquireClassic { owner, ttl } => acquire_classic(store, owner, ttl, mutants),
         Operation::Extend { owner, ttl } => extend(store, owner, ttl, mutants),
-        Operation::CheckClassic { owner } => Ok(match remaining_ttl(store, owner)? {
-            Some(remaining_ttl) => Reply::Held { remaining_ttl, epoch: None },
-            None => Reply::NotMine,
-        }),
+        Operation::CheckClassic { owner } => match remaining_ttl(store, owner)? {
+            Some(remaining_ttl) => Ok(Reply::Held { remaining_ttl, epoch: None }),
+            None => Ok(Reply::NotMine),
+        },
     }
 }
 
@@ -49,7 +49,8 @@ fn grant<S: Entries>(
     hint: u64,
     mutants: Mutants,
 ) -> Result<Reply, Obstacle> {
-    if store.record()?.epoch.is_some() && store.is_ended(owner) && !mutated!(mutants, TombstoneIgnored) {
+    let is_voter = store.record()?.epoch.is_some();
+    if is_voter && store.is_ended(owner) && !mutated!(mutants, TombstoneIgnored) {
         return Ok(Reply::Tombstone);
     }
     let reply = acquire(store, owner, ttl, hint, mutants)?;
@@ -95,6 +96,7 @@ fn end<S: Entries>(
     let epoch = store.record()?.epoch;
     let remaining_ttl = remaining_ttl(store, owner)?;
     let reply = release(store, owner, mutants)?;
+    // A rejoin raises a node before it reads it, so none has copied the key from a node in the grant's epoch.
     if epoch.is_some() && epoch == tombstone.unless {
         return Ok(reply);
     }
@@ -111,7 +113,8 @@ fn remaining_ttl<S: Entries>(store: &S, owner: Owner) -> Result<Option<u64>, Obs
 /// Keeps the longest TTL in the node record, where it determines the quarantine of a later bootstrap.
 fn record_ttl<S: Store>(store: &mut S, ttl: Ttl, mutants: Mutants) -> Result<(), Obstacle> {
     let mut record = store.record()?;
-    if let Some(terms) = record.terms.as_mut().filter(|terms| terms.longest < ttl.as_millis())
+    if let Some(terms) = &mut record.terms
+        && terms.longest < ttl.as_millis()
         && !mutated!(mutants, LongestUnnoted)
     {
         terms.longest = ttl.as_millis();

@@ -20,15 +20,22 @@ pub const NODE_RECORD: &str = "redfence:node";
 pub fn info_prelude(run_id: Option<&str>, replication_id: Option<&str>, is_replica: bool) -> Option<String> {
     // Keep only letters and digits: the IDs become part of the Lua source, and the scripts match
     // nothing else.
-    let [run, data] = [run_id, replication_id].map(|id| {
-        id.map(|id| id.replace(|char: char| !char.is_ascii_alphanumeric(), "")).filter(|id| !id.is_empty())
-    });
-    run.as_ref().or(data.as_ref())?;
-    let ([run, data], role) =
-        ([&run, &data].map(|id| id.as_deref().unwrap_or("0")), if is_replica { "slave" } else { "master" });
+    let sanitize = |id: &str| {
+        let id: String = id.chars().filter(char::is_ascii_alphanumeric).collect();
+        (!id.is_empty()).then_some(id)
+    };
+    let run_id = run_id.and_then(sanitize);
+    let replication_id = replication_id.and_then(sanitize);
+    if run_id.is_none() && replication_id.is_none() {
+        return None;
+    }
+    // The handshake recognizes an incarnation only by both IDs, so a missing one gets a constant.
+    let run_id = run_id.as_deref().unwrap_or("0");
+    let replication_id = replication_id.as_deref().unwrap_or("0");
+    let role = if is_replica { "slave" } else { "master" };
     Some(format!(
         "local redis = {{call = redis.call, error_reply = redis.error_reply, pcall = function(name, ...)\n\
-         if name == 'INFO' then return 'run_id:{run} master_replid:{data} role:{role}' end\n\
+         if name == 'INFO' then return 'run_id:{run_id} master_replid:{replication_id} role:{role}' end\n\
          return redis.pcall(name, ...) end}}\n"
     ))
 }

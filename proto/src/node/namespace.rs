@@ -40,7 +40,8 @@ impl Namespace {
         if text.starts_with(RESERVED) || text.contains(LOCK_INFIX) {
             return Err("it may not begin with redfence: or contain redfence:lock:");
         }
-        Ok(Self(if one_slot { in_one_slot(text, DEFAULT_TAG)? } else { text.to_owned() }))
+        let prefix = if one_slot { in_one_slot(text, DEFAULT_TAG)? } else { text.to_owned() };
+        Ok(Self(prefix))
     }
 
     /// The namespace as it begins a key.
@@ -73,16 +74,17 @@ impl Namespace {
 
     /// Returns the script with the namespace prepended to each key and channel that is written in its text.
     pub fn script(&self, text: &'static str) -> Cow<'static, str> {
-        match self.0.is_empty() {
-            true => Cow::Borrowed(text),
-            false => Cow::Owned(text.replace("'redfence:", &format!("'{}redfence:", self.0))),
+        if self.0.is_empty() {
+            return Cow::Borrowed(text);
         }
+        Cow::Owned(text.replace("'redfence:", &format!("'{}redfence:", self.0)))
     }
 }
 
 /// The part of a key that Redis Cluster hashes, if that is not the whole key.
 pub fn hash_tag(key: &str) -> Option<&str> {
-    let (tag, _) = key.split_once('{')?.1.split_once('}')?;
+    let (_, after_brace) = key.split_once('{')?;
+    let (tag, _) = after_brace.split_once('}')?;
     (!tag.is_empty()).then_some(tag)
 }
 

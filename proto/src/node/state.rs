@@ -30,9 +30,10 @@ impl NodeState {
 
     /// Reduces the key's remaining TTL by `millis`, and expires it at zero.
     pub fn advance(&mut self, millis: u64) {
-        self.lock = self
-            .lock
-            .and_then(|(owner, left)| left.checked_sub(millis).filter(|&l| l > 0).map(|l| (owner, l)));
+        self.lock = match self.lock {
+            Some((owner, remaining_ttl)) if remaining_ttl > millis => Some((owner, remaining_ttl - millis)),
+            _ => None,
+        };
     }
 
     /// Expires the key now.
@@ -96,7 +97,9 @@ impl Store for NodeState {
     }
 
     fn extend_lock(&mut self, ttl: Ttl) {
-        self.lock = self.lock.map(|(owner, left)| (owner, left.max(ttl.as_millis())));
+        if let Some((_, remaining_ttl)) = &mut self.lock {
+            *remaining_ttl = ttl.as_millis().max(*remaining_ttl);
+        }
     }
 
     fn delete_lock(&mut self) {

@@ -153,6 +153,7 @@ fn exceeds_bound(record: Record, counter: u64, mutants: Mutants) -> bool {
 /// may be outdated.
 fn handshake<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Record, Obstacle> {
     let mut record = store.record()?;
+    // An empty node has no vote to revoke, and stays empty until it is claimed.
     if record == Record::default() {
         return Ok(record);
     }
@@ -201,7 +202,7 @@ pub fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Resu
             store.record_incarnation();
         }
         Request::Forget { .. } => store.set_record(Record { epoch: None, ..record }),
-        _ => return Ok(record),
+        Request::Handshake { .. } => return Ok(record),
     }
     store.record()
 }
@@ -214,6 +215,6 @@ fn precondition_holds(request: Request, record: Record, mutants: Mutants) -> boo
         Request::Begin { epoch } => is_claimed_for(epoch) && record.high.is_none(),
         Request::Admit { epoch, .. } => is_claimed_for(epoch),
         Request::Raise { from, .. } | Request::Forget { from } => record.epoch == Some(from),
-        _ => false,
+        Request::Handshake { .. } => false,
     }
 }

@@ -61,7 +61,8 @@ fn validity_end(keys: &KeyTracker, config: &Config) -> Timestamp {
 /// The end of validity, unless it has passed.
 fn remaining_validity(keys: &KeyTracker, config: &Config, now: Timestamp) -> Option<Timestamp> {
     hook!(config.mutants, remaining_validity(keys, config, now));
-    Some(validity_end(keys, config)).filter(|until| now < *until)
+    let until = validity_end(keys, config);
+    (now < until).then_some(until)
 }
 
 /// Why the attempt fails, if its deadline has passed.
@@ -132,15 +133,19 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         // A confirm counts only in the epoch of the node's own grant. In another epoch the key may be a
         // rejoin's copy, which bypasses the quarantine and may not have the attempt's TTL.
         let granted_in = self.latest_votes[node.index()].map(|grant| grant.epoch);
-        (round != Round::Confirm || granted_in == Some(vote.epoch)).then_some(vote)
+        if round == Round::Confirm && granted_in != Some(vote.epoch) {
+            return None;
+        }
+        Some(vote)
     }
 
     /// Whether no epoch can still have a quorum of grants, as when a rejoin has raised only some nodes.
     fn is_split_by_epoch(&self, config: &Config) -> bool {
         hook!(config.mutants, is_split_by_epoch());
-        let outside = |epoch| self.votes().filter(|vote| vote.epoch != epoch).count();
-        let fewest_outside = self.votes().map(|vote| outside(vote.epoch)).min();
-        config.quorum.is_blocked_by(self.refused.len() + fewest_outside.unwrap_or(0))
+        // The epoch with the most votes has the best chance. The votes of all others count against it.
+        let votes_outside = |epoch| self.votes().filter(|vote| vote.epoch != epoch).count();
+        let outside_best_epoch = self.votes().map(|vote| votes_outside(vote.epoch)).min().unwrap_or(0);
+        config.quorum.is_blocked_by(self.refused.len() + outside_best_epoch)
     }
 
     fn votes(&self) -> impl Iterator<Item = Vote> {
@@ -150,10 +155,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
     /// The failure counts as contention, unless the failed nodes alone make a quorum impossible.
     fn failure_reason(&self, config: &Config) -> AcquireFailure {
         let failed = self.refused.without(self.taken).len();
-        match config.quorum.verdict(0, failed) {
-            Verdict::Lost => AcquireFailure::NoQuorum,
-            Verdict::Pending | Verdict::Won => AcquireFailure::Contended,
-        }
+        if config.quorum.is_blocked_by(failed) { AcquireFailure::NoQuorum } else { AcquireFailure::Contended }
     }
 }
 

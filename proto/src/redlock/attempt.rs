@@ -63,7 +63,9 @@ impl Retries {
             self.has_connected = true;
             return Next::AwaitConnections;
         }
-        if core::mem::take(&mut self.follows_release) && reason == AcquireFailure::Contended {
+        // The key in the way may be that of the dropped lease. This explains only one failure.
+        let follows_release = core::mem::take(&mut self.follows_release);
+        if follows_release && reason == AcquireFailure::Contended {
             return Next::Repeat;
         }
         if lost_a_reply && reason != AcquireFailure::GivenUp && !self.has_repeated {
@@ -71,11 +73,14 @@ impl Retries {
             return Next::Repeat;
         }
         let lacks_voters = non_voting > 0 && quorum.is_blocked_by(non_voting + unreachable);
-        match lacks_voters || signs.forbid_a_win(quorum) {
+        let needs_rejoin = lacks_voters || signs.forbid_a_win(quorum);
+        if !needs_rejoin {
+            Next::Report
+        } else if is_listed {
             // Do not wait for the rejoin, because the waiter's turn would expire meanwhile.
-            true if is_listed => Next::StartRejoin,
-            true => Next::AwaitRejoin,
-            false => Next::Report,
+            Next::StartRejoin
+        } else {
+            Next::AwaitRejoin
         }
     }
 }

@@ -49,34 +49,44 @@ pub fn members<'a, W: AsRef<[u8]>>(
     keys: &'a [W],
     argv: &'a [W],
 ) -> Option<Vec<Member<'a, W>>> {
+    let without_record = |keys: &'a [W]| keys.split_last().map(|(_record, locks)| locks);
+    // A required epoch adds one key and two arguments, which concern no member.
     let (keys, argv) = match required_epoch(script, keys, argv) {
-        Some(_) => (keys.split_last()?.1, &argv[..keys.len()]),
+        Some(_) => (without_record(keys)?, &argv[..keys.len()]),
         None => (keys, argv),
     };
-    let (locks, columns, shared) = match script {
-        Script::AcquireMany => (keys.split_last()?.1, 2, 2),
-        Script::RenewMany => (keys.split_last()?.1, 1, 1),
+    let (locks, arguments_per_lock, shared_arguments) = match script {
+        Script::AcquireMany => (without_record(keys)?, 2, 2),
+        Script::RenewMany => (without_record(keys)?, 1, 1),
         Script::ReleaseMany => (keys, 1, 1),
         _ => return None,
     };
     let count = locks.len();
-    if count == 0 || argv.len() != count * columns + shared {
+    if count == 0 || argv.len() != count * arguments_per_lock + shared_arguments {
         return None;
     }
-    let text = |at: usize| str::from_utf8(argv[at].as_ref()).ok();
-    let number = |at| text(at)?.parse().ok().filter(|number: &u64| Some(&*number.to_string()) == text(at));
+
+    let text = |index: usize| str::from_utf8(argv[index].as_ref()).ok();
+    let number = |index: usize| {
+        let digits = text(index)?;
+        let number: u64 = digits.parse().ok()?;
+        // `parse` alone would accept a plus sign and leading zeros.
+        (number.to_string() == digits).then_some(number)
+    };
     let ttl = || Ttl::from_millis(number(argv.len() - 1)?);
-    let member = |(at, lock)| {
-        let owner = text(at)?.parse().ok()?;
-        let operation = match script {
-            Script::AcquireMany => Operation::Acquire { owner, ttl: ttl()?, hint: number(2 * count)? },
-            Script::RenewMany => Operation::Renew { owner, ttl: ttl().filter(|ttl| *ttl != Ttl::MIN)? },
-            _ => Operation::Release { owner },
-        };
-        let detail = match script {
-            Script::AcquireMany => argv.get(count + at),
-            Script::ReleaseMany => argv.last(),
-            _ => None,
+    let member = |(index, lock)| {
+        let owner = text(index)?.parse().ok()?;
+        let (operation, detail) = match script {
+            Script::AcquireMany => {
+                let operation = Operation::Acquire { owner, ttl: ttl()?, hint: number(2 * count)? };
+                (operation, argv.get(count + index))
+            }
+            Script::RenewMany => {
+                // The shortest TTL denotes a check, which cannot be batched.
+                let ttl = ttl().filter(|ttl| *ttl != Ttl::MIN)?;
+                (Operation::Renew { owner, ttl }, None)
+            }
+            _ => (Operation::Release { owner }, argv.last()),
         };
         Some(Member { lock, operation, detail })
     };

@@ -44,10 +44,10 @@ impl Config {
     /// How long an extension to `ttl` waits for nodes (`R32`). A new round would discard the replies to this one, so
     /// with a shorter wait, slow nodes would never extend the lease.
     pub fn extension_timeout(&self, ttl: Ttl) -> Duration {
-        match mutated!(self.mutants, ExtensionTimesOut) {
-            true => self.node_timeout,
-            false => self.node_timeout.max(slow_reply(ttl) * SLOW_REPLIES),
+        if mutated!(self.mutants, ExtensionTimesOut) {
+            return self.node_timeout;
         }
+        self.node_timeout.max(slow_reply(ttl) * SLOW_REPLIES)
     }
 
     /// The end of validity of keys that were requested at `start` with this TTL.
@@ -69,10 +69,10 @@ impl Config {
     /// When the next automatic extension is due, if the previous round began at `before`.
     pub(crate) fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
         let interval = self.extend?.interval;
-        let at = before + interval;
-        let slack = u64::try_from(self.extend_slack.min(interval).as_micros()).unwrap_or(u64::MAX);
-        let round_down_micros = at.as_micros().checked_rem(slack).unwrap_or(0);
-        Some(Timestamp::from_micros(at.as_micros() - round_down_micros))
+        let due_micros = (before + interval).as_micros();
+        let slack_micros = u64::try_from(self.extend_slack.min(interval).as_micros()).unwrap_or(u64::MAX);
+        let round_down_micros = due_micros.checked_rem(slack_micros).unwrap_or(0);
+        Some(Timestamp::from_micros(due_micros - round_down_micros))
     }
 }
 

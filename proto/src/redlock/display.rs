@@ -22,7 +22,10 @@ impl fmt::Display for Operation {
             Self::Release { .. } => write!(f, "release {owner}"),
             Self::End { tombstone, .. } => {
                 write!(f, "release {owner}, tombstone {} {}", tombstone.ending.as_str(), tombstone.ttl)?;
-                tombstone.unless.map_or(Ok(()), |epoch| write!(f, " unless epoch {epoch}"))
+                if let Some(epoch) = tombstone.unless {
+                    write!(f, " unless epoch {epoch}")?;
+                }
+                Ok(())
             }
         }
     }
@@ -41,7 +44,9 @@ impl fmt::Display for Reply {
             Self::Released => f.write_str("released"),
             Self::Ended { remaining_ttl, epoch } => {
                 f.write_str("ended")?;
-                remaining_ttl.map_or(Ok(()), |remaining_ttl| write!(f, " {remaining_ttl}ms"))?;
+                if let Some(remaining_ttl) = remaining_ttl {
+                    write!(f, " {remaining_ttl}ms")?;
+                }
                 write_epoch(f, epoch)
             }
             Self::Taken { counter } => write!(f, "taken {counter}"),
@@ -55,7 +60,10 @@ impl fmt::Display for Reply {
 }
 
 fn write_epoch(f: &mut fmt::Formatter<'_>, epoch: Option<u64>) -> fmt::Result {
-    epoch.map_or(Ok(()), |epoch| write!(f, " epoch {epoch}"))
+    match epoch {
+        Some(epoch) => write!(f, " epoch {epoch}"),
+        None => Ok(()),
+    }
 }
 
 impl fmt::Display for Input {

@@ -52,7 +52,8 @@ impl<const MAX: usize> Extension<MAX> {
     pub(super) fn begin(
         keys: &mut KeyTracker,
         config: &Config,
-        (round, purpose): (u32, Purpose),
+        round: u32,
+        purpose: Purpose,
         now: Timestamp,
         ttl: Ttl,
         out: &mut Vec<Output>,
@@ -109,7 +110,8 @@ impl<const MAX: usize> Extension<MAX> {
                 self.absent.insert(node);
             }
             Reply::NotMine => {
-                if self.denied.insert(node) && !is_check {
+                let is_first_denial = self.denied.insert(node);
+                if is_first_denial && !is_check {
                     self.absent.insert(node);
                 }
             }
@@ -130,22 +132,27 @@ impl<const MAX: usize> Extension<MAX> {
             return None;
         }
         self.won = true;
+        // Validity counts from the request, because a node may have executed it at any time since (`R3`).
         let start = if mutated!(config.mutants, ExtendFromAnswer) { now } else { self.start };
-        let shortest = agreed.iter().map(|node| self.remaining_ttls[node.index()]).min();
-        Some(match is_check {
-            true => start + validity(config, shortest.unwrap_or(0)),
-            false => config.valid_until(start, self.ttl),
-        })
+        if is_check {
+            // These nodes are a quorum only until the first of their keys expires.
+            let shortest_ttl = agreed.iter().map(|node| self.remaining_ttls[node.index()]).min();
+            Some(start + validity(config, shortest_ttl.unwrap_or(0)))
+        } else {
+            Some(config.valid_until(start, self.ttl))
+        }
     }
 
+    /// The largest set of nodes that have the key and share an epoch (`R15`).
     fn agreed(&self, config: &Config) -> NodeSet {
-        let ignored = match self.purpose {
+        let ignores_epochs = match self.purpose {
             Purpose::Hold => mutated!(config.mutants, ExtensionIgnoresEpoch),
             Purpose::Renew | Purpose::Check => mutated!(config.mutants, RenewalIgnoresEpoch),
         };
-        let lax =
+        let counts_non_voters =
             mutated!(config.mutants, ExtensionWithoutVote) || mutated!(config.mutants, RestoreUnanswered);
-        self.votes.largest(|one, other| one == other || ignored || (lax && other.is_none()))
+        self.votes
+            .largest(|one, other| one == other || ignores_epochs || (counts_non_voters && other.is_none()))
     }
 
     /// Nodes that have not replied.
@@ -158,13 +165,22 @@ impl<const MAX: usize> Extension<MAX> {
         config.extension_timeout(self.ttl)
     }
 
+    /// When the round stops waiting for replies.
+    pub(super) fn deadline(&self, config: &Config) -> Timestamp {
+        self.start + self.timeout(config)
+    }
+
     pub(super) fn has_won(&self) -> bool {
         self.won
     }
 
     /// Whether no further reply can win the round.
     pub(super) fn cannot_win(&self, config: &Config) -> bool {
-        !self.won && !config.quorum.is_reached_by(self.agreed(config).len() + self.outstanding(config).len())
+        if self.won {
+            return false;
+        }
+        let possible_votes = self.agreed(config).len() + self.outstanding(config).len();
+        !config.quorum.is_reached_by(possible_votes)
     }
 
     /// Whether so many voters report the key missing that no quorum can have it. Silent nodes do not count.
@@ -175,13 +191,16 @@ impl<const MAX: usize> Extension<MAX> {
     /// Sets the key again where it was found absent, once the round has won.
     pub(super) fn restore(&mut self, keys: &mut KeyTracker, config: &Config, out: &mut Vec<Output>) {
         if self.won {
-            keys.restore(config, core::mem::take(&mut self.absent), self.round, self.ttl, out);
+            let absent = core::mem::take(&mut self.absent);
+            keys.restore(config, absent, self.round, self.ttl, out);
         }
     }
 }
 
 /// The validity that a key provides, given its remaining TTL in milliseconds.
 fn validity(config: &Config, remaining_ttl: u64) -> Duration {
+    // The margin depends on the TTL that the key was given. That is at least what remains, and is presumed
+    // to be at least the configured one.
     let max_ttl = Ttl::from_millis(remaining_ttl).unwrap_or(Ttl::MAX).max(config.ttl);
     Duration::from_millis(remaining_ttl).saturating_sub(config.drift.margin(max_ttl))
 }

@@ -12,7 +12,7 @@ use super::extension::{Extension, Purpose};
 use super::keys::KeyTracker;
 use super::{Output, Reply};
 use crate::mutant::mutated;
-use crate::redlock::{AutoExtend, Config, Event, ExtendFailure, LostReason, Mode, Round};
+use crate::redlock::{Config, Event, ExtendFailure, LostReason, Mode, Round};
 use crate::values::symmetry::ByNode;
 use crate::values::tally::NodeId;
 use crate::values::time::Timestamp;
@@ -39,18 +39,14 @@ pub(super) struct HeldPhase<const MAX: usize> {
 }
 
 impl<const MAX: usize> HeldPhase<MAX> {
-    pub(super) fn new(keys: &KeyTracker, config: &Config, vote: Vote, until: Timestamp) -> Self {
-        let hold_deadline = config.extend.map(|auto| keys.start + auto.max_hold);
-        let mode = config.mode;
-        let ttl = config.ttl;
-        let next_extension_at = config.next_extension(keys.start);
+    pub(super) fn new(keys: &KeyTracker, config: &Config, vote: Vote, valid_until: Timestamp) -> Self {
         Self {
             vote,
-            mode,
-            valid_until: until,
-            hold_deadline,
-            next_extension_at,
-            ttl,
+            mode: config.mode,
+            valid_until,
+            hold_deadline: config.extend.map(|auto| keys.start + auto.max_hold),
+            next_extension_at: config.next_extension(keys.start),
+            ttl: config.ttl,
             restorations: 0,
             extension: None,
             outcome_pending: false,
@@ -66,7 +62,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
     }
 
     fn open_extension(&self) -> Option<&Extension<MAX>> {
-        self.extension.as_ref().filter(|_| self.outcome_pending)
+        if self.outcome_pending { self.extension.as_ref() } else { None }
     }
 
     pub(super) fn open_round(&self) -> Option<u32> {
@@ -75,27 +71,30 @@ impl<const MAX: usize> HeldPhase<MAX> {
 
     pub(super) fn next_wake(&self, keys: &KeyTracker, config: &Config) -> Timestamp {
         let extension_timer = match self.open_extension() {
-            Some(extension) => Some(extension.start + extension.timeout(config)),
+            Some(extension) => Some(extension.deadline(config)),
             None => self.next_auto_extension(),
         };
-        [extension_timer, self.next_restoration(keys, config)]
-            .into_iter()
-            .flatten()
-            .fold(self.valid_until, Ord::min)
+        let timers = [extension_timer, self.next_restoration(keys, config)];
+        timers.into_iter().flatten().fold(self.valid_until, Ord::min)
     }
 
     /// When to extend automatically. `None` once the validity has reached the maximum hold.
     fn next_auto_extension(&self) -> Option<Timestamp> {
-        self.next_extension_at
-            .filter(|_| self.hold_deadline.is_none_or(|hold_deadline| self.valid_until < hold_deadline))
+        match self.hold_deadline {
+            Some(hold_deadline) if self.valid_until >= hold_deadline => None,
+            _ => self.next_extension_at,
+        }
     }
 
     /// When to restore the key at nodes that did not grant it, so that the lease survives another node's
     /// failure. The pauses double. After the first extension, the extensions find such nodes instead.
     fn next_restoration(&self, keys: &KeyTracker, config: &Config) -> Option<Timestamp> {
         let misses_a_node = self.mode == Mode::Fenced && keys.had_key != config.quorum.all();
-        let due = misses_a_node && self.extension.is_none() && self.restorations < u32::BITS;
-        due.then(|| keys.start + config.reply_window() * (1 << self.restorations))
+        if !misses_a_node || self.extension.is_some() {
+            return None;
+        }
+        let factor = 1_u32.checked_shl(self.restorations)?;
+        Some(keys.start + config.reply_window() * factor)
     }
 
     /// Sends an extension to `ttl` to every node.
@@ -111,7 +110,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Superseded }));
         }
         let round = self.extension.as_ref().map_or(1, |extension| extension.round.saturating_add(1));
-        self.extension = Some(Extension::begin(keys, config, (round, Purpose::Hold), now, ttl, out));
+        self.extension = Some(Extension::begin(keys, config, round, Purpose::Hold, now, ttl, out));
         self.outcome_pending = true;
         self.next_extension_at = config.next_extension(now);
         if mutated!(config.mutants, CapMoves) {
@@ -128,20 +127,21 @@ impl<const MAX: usize> HeldPhase<MAX> {
         (node, round, reply): (NodeId, Round, Reply),
         out: &mut Vec<Output>,
     ) {
-        let (Round::Extend(number), Some(extension)) = (round, &mut self.extension) else { return };
+        let Round::Extend(round) = round else { return };
+        let Some(extension) = &mut self.extension else { return };
         // Ignore replies to an older extension, whose outcome has been reported, and never revive an expired
         // lease.
-        let ended = now >= self.valid_until && !mutated!(config.mutants, RestoreExpired);
-        let latest = number == extension.round || mutated!(config.mutants, RoundsMixed);
-        if !latest || ended || keys.tombstone.is_some() {
+        let is_latest = round == extension.round || mutated!(config.mutants, RoundsMixed);
+        let has_expired = now >= self.valid_until && !mutated!(config.mutants, RestoreExpired);
+        if !is_latest || has_expired || keys.tombstone.is_some() {
             return;
         }
         if let Some(until) = extension.count(config, now, node, reply) {
             // A quorum counts even after the round's timeout, since the keys were extended. A shorter TTL
             // never reduces the validity.
-            (self.outcome_pending, self.valid_until) =
-                (false, capped(self.valid_until.max(until), self.hold_deadline));
-            out.push(Output::Event(Event::Extended { round: number, valid_until: self.valid_until }));
+            self.outcome_pending = false;
+            self.valid_until = capped(self.valid_until.max(until), self.hold_deadline);
+            out.push(Output::Event(Event::Extended { round, valid_until: self.valid_until }));
         }
         extension.restore(keys, config, out);
         // If the lease is lost, the session reports that as the reason instead of a missing quorum.
@@ -153,11 +153,11 @@ impl<const MAX: usize> HeldPhase<MAX> {
     /// Why the lock is lost, if it is.
     pub(super) fn lost(&self, keys: &KeyTracker, config: &Config, now: Timestamp) -> Option<LostReason> {
         if now >= self.valid_until {
-            let capped = self.hold_deadline == Some(self.valid_until);
-            return Some(if capped { LostReason::MaxHold } else { LostReason::Expired });
+            let reached_max_hold = self.hold_deadline == Some(self.valid_until);
+            return Some(if reached_max_hold { LostReason::MaxHold } else { LostReason::Expired });
         }
-        let refuted = self.extension.as_ref().is_some_and(|extension| extension.proves_loss(config));
-        (refuted || keys.tombstone.is_some()).then_some(LostReason::QuorumGone)
+        let lacks_quorum = self.extension.as_ref().is_some_and(|extension| extension.proves_loss(config));
+        (lacks_quorum || keys.tombstone.is_some()).then_some(LostReason::QuorumGone)
     }
 
     /// Times out the current extension, and begins the next one or a restoration if it is due.
@@ -168,21 +168,25 @@ impl<const MAX: usize> HeldPhase<MAX> {
         now: Timestamp,
         out: &mut Vec<Output>,
     ) {
-        if self.open_extension().is_some_and(|extension| now >= extension.start + extension.timeout(config)) {
+        if self.open_extension().is_some_and(|extension| now >= extension.deadline(config)) {
             self.fail_extension(config, now, out);
         }
         if !self.outcome_pending && self.next_auto_extension().is_some_and(|at| now >= at) {
             self.extend(keys, config, now, self.ttl, out);
         }
-        let before = self.restorations;
+        // After a late wake, one request stands for all the restorations that are overdue.
+        let mut is_restoration_due = false;
         while self.next_restoration(keys, config).is_some_and(|at| now >= at) {
             self.restorations += 1;
+            is_restoration_due = true;
         }
-        if self.restorations > before {
+        if is_restoration_due {
             // The restored keys expire together with the original ones.
-            let left = (keys.start + config.ttl.as_duration()).since(now).as_millis();
-            let ttl = u64::try_from(left).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MIN);
-            keys.restore(config, config.quorum.all().without(keys.had_key), 0, ttl, out);
+            let keys_expire_at = keys.start + config.ttl.as_duration();
+            let millis_left = keys_expire_at.since(now).as_millis();
+            let ttl = u64::try_from(millis_left).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MIN);
+            let missing = config.quorum.all().without(keys.had_key);
+            keys.restore(config, missing, 0, ttl, out);
         }
     }
 
@@ -191,12 +195,13 @@ impl<const MAX: usize> HeldPhase<MAX> {
         let Some(extension) = self.open_extension() else { return };
         let round = extension.round;
         // The wait for slow nodes counts as part of the pause, so that a dead one does not delay the retry.
-        let waited =
-            now.since(extension.start).min(extension.timeout(config)).saturating_sub(config.node_timeout);
-        let sooner =
-            |auto: AutoExtend| now + (auto.interval / 4).saturating_sub(waited).max(Duration::from_millis(1));
+        let waited = now.since(extension.start).min(extension.timeout(config));
+        let waited_for_slow_nodes = waited.saturating_sub(config.node_timeout);
         self.outcome_pending = false;
-        self.next_extension_at = config.extend.map(sooner);
+        self.next_extension_at = config.extend.map(|auto| {
+            let pause = (auto.interval / 4).saturating_sub(waited_for_slow_nodes);
+            now + pause.max(Duration::from_millis(1))
+        });
         out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }));
     }
 }
@@ -213,11 +218,15 @@ impl<const MAX: usize> ByNode for HeldPhase<MAX> {
             self.outcome_pending,
         )
             .hash(state);
-        self.extension.iter().for_each(|extension| extension.hash_shared(state));
+        if let Some(extension) = &self.extension {
+            extension.hash_shared(state);
+        }
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        self.extension.iter().for_each(|extension| extension.hash_node(node, state));
+        if let Some(extension) = &self.extension {
+            extension.hash_node(node, state);
+        }
     }
 }
 

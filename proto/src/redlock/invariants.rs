@@ -153,16 +153,19 @@ pub fn judge(history: &History) -> Vec<Violation> {
 
 /// Finds leases that were valid at the same time, in one pass in the order of acquisition.
 fn overlaps(acquisitions: &[Acquisition]) -> Vec<Violation> {
-    let mut by_start: Vec<&Acquisition> = acquisitions.iter().collect();
-    by_start.sort_by_key(|acquisition| (acquisition.won, acquisition.until));
-    let mut latest: Option<&Acquisition> = None;
+    let mut by_win: Vec<&Acquisition> = acquisitions.iter().collect();
+    by_win.sort_by_key(|acquisition| (acquisition.won, acquisition.until));
+    // A lease that overlaps any earlier one also overlaps the one that ends last.
+    let mut last_to_end: Option<&Acquisition> = None;
     let mut found = Vec::new();
-    for acquisition in by_start {
-        if let Some(other) = latest.filter(|other| acquisition.won < other.until) {
-            found.extend(exclusion([other.owner, acquisition.owner]).err());
+    for acquisition in by_win {
+        if let Some(earlier) = last_to_end
+            && acquisition.won < earlier.until
+        {
+            found.extend(exclusion([earlier.owner, acquisition.owner]).err());
         }
-        if latest.is_none_or(|other| acquisition.until > other.until) {
-            latest = Some(acquisition);
+        if last_to_end.is_none_or(|earlier| acquisition.until > earlier.until) {
+            last_to_end = Some(acquisition);
         }
     }
     found
@@ -176,8 +179,10 @@ fn token_violations(acquisitions: &[Acquisition]) -> Vec<Violation> {
         let Some(won) = acquisition.token else { continue };
         let earlier = &by_win[..index];
         let issued = earlier.iter().any(|other| other.token == Some(won));
-        let before = earlier.iter().filter(|other| other.won <= acquisition.begun);
-        found.extend(token_order(won, issued, before.filter_map(|other| other.token).max()).err());
+        // Attempts that overlap may get their tokens in either order.
+        let won_before_attempt = earlier.iter().filter(|other| other.won <= acquisition.begun);
+        let largest_before = won_before_attempt.filter_map(|other| other.token).max();
+        found.extend(token_order(won, issued, largest_before).err());
     }
     found
 }

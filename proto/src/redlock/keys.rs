@@ -44,20 +44,18 @@ pub(super) struct KeyTracker {
 
 impl KeyTracker {
     pub(super) const fn new(config: &Config, owner: Owner, start: Timestamp, unanswered: NodeSet) -> Self {
-        let none = NodeSet::EMPTY;
-        let max_ttl = config.ttl;
         Self {
             owner,
             start,
             max_counter: 0,
-            had_key: none,
+            had_key: NodeSet::EMPTY,
             unanswered,
-            resent: none,
-            discarded: none,
-            unavailable: none,
+            resent: NodeSet::EMPTY,
+            discarded: NodeSet::EMPTY,
+            unavailable: NodeSet::EMPTY,
             epoch: None,
             is_epoch_new: false,
-            max_ttl,
+            max_ttl: config.ttl,
             tombstone: None,
             is_final: false,
         }
@@ -81,11 +79,16 @@ impl KeyTracker {
 
     fn note_reply(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
         let is_grant = round.sets_key();
-        if let (Round::Grant, Reply::Vote(vote)) = (round, reply)
+        if round == Round::Grant
             && config.compares_epochs()
+            && let Reply::Vote(vote) = reply
         {
-            let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < vote.epoch;
-            self.epoch = self.epoch.filter(is_fixed).or(Some(vote.epoch));
+            self.epoch = match self.epoch {
+                None => Some(vote.epoch),
+                // Releases may already have been sent with this epoch.
+                Some(epoch) if self.tombstone.is_some() => Some(epoch),
+                Some(epoch) => Some(epoch.min(vote.epoch)),
+            };
         }
         if let Reply::Vote(Vote { counter, .. }) | Reply::Taken { counter } = reply
             && (is_grant || round == Round::Confirm)
@@ -99,10 +102,8 @@ impl KeyTracker {
         if reply.shows_key() {
             self.had_key.insert(node);
         }
-        if round == Round::Grant
-            && config.mode == Mode::Fenced
-            && matches!(reply, Reply::NoVote | Reply::Refused)
-        {
+        let is_unavailable = matches!(reply, Reply::NoVote | Reply::Refused);
+        if round == Round::Grant && config.mode == Mode::Fenced && is_unavailable {
             self.unavailable.insert(node);
         }
         // Only a definite reply to the grant, or proof that the key was set, ends the doubt. After a negative
@@ -117,10 +118,9 @@ impl KeyTracker {
     pub(super) fn choose_tombstone(&mut self, config: &Config) {
         // With a single node, send a plain release first and the tombstone later. If the node had to load the
         // tombstone's script first, the next attempt would overtake the release.
-        if config.mode == Mode::Fenced
-            && config.quorum.nodes() > 1
-            && (!self.resent.is_empty() || self.lacks_epoch(config))
-        {
+        let may_send_tombstones = config.mode == Mode::Fenced && config.quorum.nodes() > 1;
+        let may_miss_a_key = !self.resent.is_empty() || self.lacks_epoch(config);
+        if may_send_tombstones && may_miss_a_key {
             self.require_tombstones(Ending::Released);
         }
         self.compare_epochs();
@@ -134,16 +134,16 @@ impl KeyTracker {
     /// Makes every release compare the node's epoch with that of the grant. Returns whether this call enabled
     /// that.
     pub(super) fn compare_epochs(&mut self) -> bool {
-        let begins = self.epoch.is_some() && self.tombstone.is_none();
-        if begins {
-            self.tombstone =
-                Some(Tombstone { ending: Ending::Released, ttl: self.max_ttl, unless: self.epoch });
+        if self.epoch.is_none() || self.tombstone.is_some() {
+            return false;
         }
-        begins
+        self.tombstone = Some(Tombstone { ending: Ending::Released, ttl: self.max_ttl, unless: self.epoch });
+        true
     }
 
     /// From now on every release leaves a tombstone.
     pub(super) fn require_tombstones(&mut self, ending: Ending) {
+        // The first ending stays, as it does at a node.
         let ending = self.tombstone.map_or(ending, |tombstone| tombstone.ending);
         self.tombstone = Some(Tombstone { ending, ttl: self.max_ttl, unless: None });
     }

@@ -108,18 +108,19 @@ impl<const MAX: usize> Session<MAX> {
     ///
     /// It sets no timer for the round: the host must answer every request.
     pub fn renew(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
-        Self::by_owner(config, owner, (Purpose::Renew, config.ttl), now, out)
+        Self::by_owner(config, owner, Purpose::Renew, config.ttl, now, out)
     }
 
     /// Like [`renew`](Self::renew), but only reads for how long the lease is valid, and reports one event.
     pub fn check(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
-        Self::by_owner(config, owner, (Purpose::Check, Ttl::MIN), now, out)
+        Self::by_owner(config, owner, Purpose::Check, Ttl::MIN, now, out)
     }
 
     fn by_owner(
         config: &Config,
         owner: Owner,
-        (purpose, ttl): (Purpose, Ttl),
+        purpose: Purpose,
+        ttl: Ttl,
         now: Timestamp,
         out: &mut Vec<Output>,
     ) -> Self {
@@ -130,7 +131,7 @@ impl<const MAX: usize> Session<MAX> {
             out.push(Output::Event(Event::NotExtended { round: 1, reason: ExtendFailure::Lost }));
             return Self { keys, phase: Phase::Done };
         }
-        let extension = Extension::begin(&mut keys, config, (1, purpose), now, ttl, out);
+        let extension = Extension::begin(&mut keys, config, 1, purpose, now, ttl, out);
         Self { keys, phase: Phase::Renewing(RenewPhase::new(extension)) }
     }
 
@@ -214,16 +215,16 @@ impl<const MAX: usize> Session<MAX> {
             (Phase::Held(_) | Phase::Lost(_), Input::Release) => self.release(config, now, true, out),
             (Phase::Renewing(renewing), Input::Reply { node, round, reply }) => {
                 let all_replied = renewing.count(&mut self.keys, config, now, (node, round, reply), out);
+                let has_ended = self.keys.tombstone.is_some();
                 // If the lease has ended, release it on all nodes. Otherwise further failing extensions could
                 // keep its keys on a minority until the tombstones have expired.
-                let must_release = self.keys.tombstone.is_some()
-                    && renewing.extends()
-                    && !mutated!(config.mutants, MissedKeyStays);
+                let must_release =
+                    has_ended && renewing.extends() && !mutated!(config.mutants, MissedKeyStays);
                 if must_release && renewing.is_release_under_way {
                     self.phase = Phase::ReleaseDeferred;
                 } else if must_release {
                     self.release_by_owner(config, now, false, out);
-                } else if all_replied || self.keys.tombstone.is_some() {
+                } else if all_replied || has_ended {
                     self.phase = Phase::Done;
                 }
             }
@@ -309,9 +310,13 @@ impl<const MAX: usize> Session<MAX> {
     /// Whether [`Input::NewEpoch`] would matter: the grant has missed a node that may be rejoining, or the
     /// attempt has failed and its release has omitted a node.
     pub fn asks_for_new_epoch(&self, config: &Config) -> bool {
-        let omits =
+        if self.keys.is_epoch_new {
+            return false;
+        }
+        let grant_missed_a_node = !self.keys.unavailable.is_empty();
+        let release_omitted_a_node =
             matches!(&self.phase, Phase::Releasing(releasing) if !releasing.omitted(config).is_empty());
-        (omits || !self.keys.unavailable.is_empty()) && !self.keys.is_epoch_new
+        grant_missed_a_node || release_omitted_a_node
     }
 
     fn decide(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
@@ -362,9 +367,10 @@ impl<const MAX: usize> Session<MAX> {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Released }));
         }
         self.keys.choose_tombstone(config);
-        let targets = match mutated!(config.mutants, ReleaseOnlySigned) {
-            true => self.keys.had_key,
-            false => self.may_have_key(config, now),
+        let targets = if mutated!(config.mutants, ReleaseOnlySigned) {
+            self.keys.had_key
+        } else {
+            self.may_have_key(config, now)
         };
         // Finish if no node can have the key. That happens only to a failed attempt, which reports
         // no release.
@@ -374,7 +380,12 @@ impl<const MAX: usize> Session<MAX> {
         }
         out.push(self.keys.release(targets));
         let mut releasing = ReleasePhase::new(&self.keys, config, now, targets, report);
-        releasing.valid_until = self.held().map(|(_, deadline)| deadline).filter(|deadline| now < *deadline);
+        // A lease that is still valid may expire during its release, which must not look like a loss (`R31`).
+        if let Some((_, valid_until)) = self.held()
+            && now < valid_until
+        {
+            releasing.valid_until = Some(valid_until);
+        }
         self.phase = Phase::Releasing(releasing);
     }
 
@@ -383,15 +394,21 @@ impl<const MAX: usize> Session<MAX> {
     /// until it learns of a new epoch.
     fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
         let keys = &self.keys;
+        // Allow for a rejoin's copies only if a node is known to have had a fenced key.
+        if config.mode == Mode::Classic || keys.had_key.is_empty() {
+            return keys.possible_keys();
+        }
         let has_won = !matches!(self.phase, Phase::Acquiring(_));
-        match config.mode == Mode::Fenced && !keys.had_key.is_empty() {
-            true if has_won || now >= keys.start + config.reply_window() => config.quorum.all(),
-            true => keys.possible_keys().union(keys.unavailable),
-            false => keys.possible_keys(),
+        let refusals_are_old = now >= keys.start + config.reply_window();
+        if has_won || refusals_are_old {
+            config.quorum.all()
+        } else {
+            keys.possible_keys().union(keys.unavailable)
         }
     }
 
     fn release_by_owner(&mut self, config: &Config, now: Timestamp, report: bool, out: &mut Vec<Output>) {
+        // This session has not seen the replies to the grant, so it is in doubt at every node.
         self.keys.unanswered = config.quorum.all();
         out.push(self.keys.release(config.quorum.all()));
         self.phase = Phase::Releasing(ReleasePhase::by_owner(&self.keys, config, now, report));
@@ -399,7 +416,8 @@ impl<const MAX: usize> Session<MAX> {
 
     fn settle(&mut self, config: &Config, now: Timestamp, late_grants: NodeSet, out: &mut Vec<Output>) {
         let Phase::Releasing(releasing) = &mut self.phase else { return };
-        if releasing.settle(&mut self.keys, config, now, late_grants, out) {
+        let has_finished = releasing.settle(&mut self.keys, config, now, late_grants, out);
+        if has_finished {
             self.phase = Phase::Done;
         }
     }

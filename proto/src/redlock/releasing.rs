@@ -109,11 +109,11 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
         self.pending.remove(node);
         self.failed.remove(node);
-        let mut late_grant = self.late_grant.remove(node);
+        let mut may_precede_grant = self.late_grant.remove(node);
         let reply = match reply {
             Reply::Ended { remaining_ttl, epoch } => {
                 // A late grant no longer matters, because the tombstone refuses it.
-                late_grant = false;
+                may_precede_grant = false;
                 self.needs_resend.remove(node);
                 self.tombstones.note(node, epoch);
                 if remaining_ttl.is_some() { Reply::Released } else { Reply::NotMine }
@@ -125,7 +125,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                 self.released.insert(node);
                 self.absent.remove(node);
             }
-            Reply::NotMine if late_grant => return self.note_late_grant(node),
+            Reply::NotMine if may_precede_grant => return self.note_late_grant(node),
+            // The node has already deleted the key, so its absence does not count against the lease.
             Reply::NotMine if self.released.contains(node) => {
                 if self.rounds >= ROUNDS_IN_DOUBT {
                     self.presumed_absent.insert(node);
@@ -136,8 +137,9 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                 self.released.insert(node);
             }
             Reply::NotMine => {
-                let again = !self.absent.insert(node);
-                if again && self.rounds >= ROUNDS_IN_DOUBT {
+                let was_absent = self.absent.contains(node);
+                self.absent.insert(node);
+                if was_absent && self.rounds >= ROUNDS_IN_DOUBT {
                     self.presumed_absent.insert(node);
                 }
             }
@@ -157,10 +159,11 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     fn note_late_grant(&mut self, node: NodeId) -> NodeSet {
         self.absent.remove(node);
         self.presumed_absent.remove(node);
-        if !self.pending.insert(node) {
+        if self.pending.contains(node) {
             self.late_grant.insert(node);
             return NodeSet::EMPTY;
         }
+        self.pending.insert(node);
         NodeSet::only(node)
     }
 
@@ -175,7 +178,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         out: &mut Vec<Output>,
     ) -> bool {
         // The first releases were sent before any vote had shown the epoch, so send them again with it.
-        if keys.compare_epochs() {
+        let has_learned_epoch = keys.compare_epochs();
+        if has_learned_epoch {
             self.needs_resend = keys.possible_keys().union(keys.unavailable);
         }
         // During a rejoin, also release at the nodes that refused the grant. The key that they had may be the
@@ -186,6 +190,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         let unsettled = self.unsettled(keys, config);
         keys.is_final = self.by_owner && self.is_final(config);
         self.escalate_to_tombstones(keys, config, now, unsettled);
+
         // The tombstone is now decided, so every release below carries it.
         if !late_grants.is_empty() {
             out.push(keys.release(late_grants));
@@ -196,49 +201,59 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             self.pending = self.pending.union(resent);
             out.push(keys.release(resent));
         }
-        let retries_exhausted = self.pending.is_empty() && !self.may_repeat(config);
-        if self.report {
-            // Wait for all pending replies, because nodes without the key also affect the outcome.
-            let all_replied = self.pending.is_empty()
-                && (unsettled.is_empty() || self.by_owner && !self.awaits_rejoin(config));
-            let outcome = match self.verdict(config) {
-                Verdict::Won => Some(ReleaseOutcome::Released),
-                Verdict::Lost => Some(ReleaseOutcome::NotHeld),
-                Verdict::Pending if all_replied || retries_exhausted || now >= self.report_by => {
-                    Some(ReleaseOutcome::Unknown)
-                }
-                Verdict::Pending => None,
-            };
-            if let Some(outcome) = outcome {
-                self.report = false;
-                let valid_until =
-                    self.valid_until.take().filter(|_| !mutated!(config.mutants, ExpiryRefutes));
-                out.push(Output::Event(Event::Released(outcome.reported_at(now, valid_until))));
+
+        if self.report
+            && let Some(mut outcome) = self.outcome(config, now, unsettled)
+        {
+            self.report = false;
+            let valid_until = self.valid_until.take();
+            if !mutated!(config.mutants, ExpiryRefutes) {
+                outcome = outcome.reported_at(now, valid_until);
             }
+            out.push(Output::Event(Event::Released(outcome)));
         }
+
         // Expired keys need no release. A release by owner value does not know when they expire.
         let keys_expired = now >= self.keys_expire_at && !self.by_owner;
         // If a rejoin could copy the key, wait for all replies, since any of them may show a new epoch.
         let is_complete = unsettled.is_empty() && (keys.epoch.is_none() || self.pending.is_empty());
-        if !self.report && (is_complete || retries_exhausted || keys_expired) {
+        if !self.report && (is_complete || self.retries_exhausted(config) || keys_expired) {
             return true;
         }
+
         // Skip nodes with a release in flight, because requests to one node are executed in order.
-        let again = unsettled.without(self.pending);
-        if !again.is_empty() && now >= self.retry_at && self.may_repeat(config) {
-            self.pending = self.pending.union(again);
+        let to_repeat = unsettled.without(self.pending);
+        if !to_repeat.is_empty() && now >= self.retry_at && self.may_repeat(config) {
+            self.pending = self.pending.union(to_repeat);
             self.retry_at = now + config.release_backoff.delay(u32::from(self.rounds), 1.0);
             self.rounds += 1;
-            out.push(keys.release(again));
+            out.push(keys.release(to_repeat));
         }
         false
     }
 
+    /// The outcome for the caller, or `None` if it should wait for more replies.
+    fn outcome(&self, config: &Config, now: Timestamp, unsettled: NodeSet) -> Option<ReleaseOutcome> {
+        match self.verdict(config) {
+            Verdict::Won => Some(ReleaseOutcome::Released),
+            Verdict::Lost => Some(ReleaseOutcome::NotHeld),
+            Verdict::Pending => {
+                // The caller of a release by owner value waits for a repetition only if a rejoin can
+                // complete the quorum of tombstones.
+                let awaits_repetition =
+                    !unsettled.is_empty() && (!self.by_owner || self.awaits_rejoin(config));
+                // Wait for all pending replies, because nodes without the key also affect the outcome.
+                let all_replied = self.pending.is_empty() && !awaits_repetition;
+                let stops_waiting = all_replied || self.retries_exhausted(config) || now >= self.report_by;
+                stops_waiting.then_some(ReleaseOutcome::Unknown)
+            }
+        }
+    }
+
     /// The nodes that have not been sent the release.
     pub(super) fn omitted(&self, config: &Config) -> NodeSet {
-        [self.pending, self.released, self.absent, self.failed]
-            .into_iter()
-            .fold(config.quorum.all(), NodeSet::without)
+        let sent_to = self.pending.union(self.released).union(self.absent).union(self.failed);
+        config.quorum.all().without(sent_to)
     }
 
     /// Requests tombstones at the nodes that lack one, if a key may survive the release.
@@ -249,14 +264,19 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         now: Timestamp,
         unsettled: NodeSet,
     ) {
+        if !Self::can_escalate_to_tombstones(keys, config) {
+            return;
+        }
+        // A node that is still silent after the node timeout counts as failed.
         let failed = if now >= self.report_by { self.failed.union(self.pending) } else { self.failed };
-        let rejoining = if keys.is_epoch_new { config.quorum.all() } else { NodeSet::EMPTY };
-        let unreached = failed.intersection(unsettled.union(keys.had_key).union(rejoining));
-        let may_arrive = keys.unanswered.without(keys.discarded).union(keys.resent);
-        let doubtful = unsettled.intersection(may_arrive).without(self.pending);
-        if Self::can_escalate_to_tombstones(keys, config)
-            && (self.may_be_copied(keys, config) || !unreached.union(doubtful).is_empty())
-        {
+        // During a rejoin, any node may receive a copy of the key.
+        let may_have_key =
+            if keys.is_epoch_new { config.quorum.all() } else { unsettled.union(keys.had_key) };
+        let unreached = failed.intersection(may_have_key);
+        // At these nodes, a grant can still set the key after the release that they have answered.
+        let grant_may_arrive = keys.unanswered.without(keys.discarded).union(keys.resent);
+        let doubtful = unsettled.intersection(grant_may_arrive).without(self.pending);
+        if !unreached.is_empty() || !doubtful.is_empty() || self.may_be_copied(keys, config) {
             keys.require_tombstones(Ending::Released);
             self.needs_resend = config.quorum.all().without(failed).without(self.tombstones.nodes());
         }
@@ -264,8 +284,13 @@ impl<const MAX: usize> ReleasePhase<MAX> {
 
     /// Whether a node that had the key may have left the epoch of the grant.
     fn may_be_copied(&self, keys: &KeyTracker, config: &Config) -> bool {
-        let moved = self.tombstones.nodes_where(|epoch| keys.epoch.is_some() && epoch != keys.epoch);
-        !moved.intersection(keys.had_key).is_empty() || (keys.lacks_epoch(config) && !self.by_owner)
+        if keys.epoch.is_none() {
+            // No node can be shown to have stayed in an unknown epoch. A release by owner value leaves
+            // tombstones in any case.
+            return keys.lacks_epoch(config) && !self.by_owner;
+        }
+        let in_other_epoch = self.tombstones.nodes_where(|epoch| epoch != keys.epoch);
+        !in_other_epoch.intersection(keys.had_key).is_empty()
     }
 
     fn can_escalate_to_tombstones(keys: &KeyTracker, config: &Config) -> bool {
@@ -274,8 +299,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
 
     /// The largest set of voters that have a tombstone and share an epoch.
     fn tombstones_in_one_epoch(&self, config: &Config) -> NodeSet {
-        let ignored = mutated!(config.mutants, BreakIgnoresEpoch);
-        self.tombstones.largest(|one, other| other.is_some() && (one == other || ignored))
+        let ignores_epochs = mutated!(config.mutants, BreakIgnoresEpoch);
+        self.tombstones.largest(|one, other| other.is_some() && (one == other || ignores_epochs))
     }
 
     /// Whether tombstones keep every later round of this owner from winning. Only a fenced release by owner
@@ -293,6 +318,10 @@ impl<const MAX: usize> ReleasePhase<MAX> {
 
     fn may_repeat(&self, config: &Config) -> bool {
         self.rounds < config.release_rounds
+    }
+
+    fn retries_exhausted(&self, config: &Config) -> bool {
+        self.pending.is_empty() && !self.may_repeat(config)
     }
 
     fn verdict(&self, config: &Config) -> Verdict {
@@ -316,35 +345,44 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
         // `NotMine` is not final while a grant may still arrive, unless the node has a tombstone. Classic
         // grants ignore tombstones.
-        let has_tombstone = self.tombstones.nodes_where(|_| config.mode == Mode::Fenced);
+        let has_tombstone = match config.mode {
+            Mode::Fenced => self.tombstones.nodes(),
+            Mode::Classic => NodeSet::EMPTY,
+        };
         if self.may_be_copied(keys, config) {
             return config.quorum.all().without(has_tombstone);
         }
-        let doubtful = match mutated!(config.mutants, AbsentSettles) {
-            true => NodeSet::EMPTY,
-            false => keys.in_doubt().without(self.presumed_absent).without(has_tombstone),
+        let doubtful = if mutated!(config.mutants, AbsentSettles) {
+            NodeSet::EMPTY
+        } else {
+            keys.in_doubt().without(self.presumed_absent).without(has_tombstone)
         };
         let settled = self.released.union(self.absent).without(doubtful);
         // A node that has deleted the key still needs a tombstone, in case the release has missed a copy.
-        let unrecorded = match config.compares_epochs() && keys.requires_tombstones() {
-            true => keys.had_key.without(has_tombstone),
-            false => NodeSet::EMPTY,
+        let needs_tombstone = if config.compares_epochs() && keys.requires_tombstones() {
+            keys.had_key.without(has_tombstone)
+        } else {
+            NodeSet::EMPTY
         };
-        keys.possible_keys().without(settled).union(unrecorded)
+        keys.possible_keys().without(settled).union(needs_tombstone)
     }
 
     pub(super) fn next_wake(&self, keys: &KeyTracker, config: &Config) -> Option<Timestamp> {
         let unsettled = self.unsettled(keys, config);
-        let again = self.may_repeat(config) && !unsettled.without(self.pending).is_empty();
+        let will_repeat = self.may_repeat(config) && !unsettled.without(self.pending).is_empty();
         let awaited = unsettled.intersection(self.pending);
-        let overdue = Self::can_escalate_to_tombstones(keys, config) && !awaited.is_empty();
-        let end = match (self.report, overdue) {
-            (true, _) => self.report_by,
-            (false, true) => self.report_by.min(self.keys_expire_at),
-            (false, false) if self.by_owner => return again.then_some(self.retry_at),
-            (false, false) => self.keys_expire_at,
+        let deadline = if self.report {
+            self.report_by
+        } else if !awaited.is_empty() && Self::can_escalate_to_tombstones(keys, config) {
+            // If these nodes are still silent at `report_by`, the release must leave tombstones.
+            self.report_by.min(self.keys_expire_at)
+        } else if self.by_owner {
+            // A release by owner value does not know when the keys expire.
+            return will_repeat.then_some(self.retry_at);
+        } else {
+            self.keys_expire_at
         };
-        Some(if again { end.min(self.retry_at) } else { end })
+        Some(if will_repeat { deadline.min(self.retry_at) } else { deadline })
     }
 }
 

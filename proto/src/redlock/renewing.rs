@@ -42,25 +42,33 @@ impl<const MAX: usize> RenewPhase<MAX> {
     ) -> bool {
         let extends = self.extends();
         let extension = &mut self.extension;
-        let won =
-            if matches!(round, Round::Extend(_)) { extension.count(config, now, node, reply) } else { None };
+        let won_until = match round {
+            Round::Extend(_) => extension.count(config, now, node, reply),
+            _ => None,
+        };
         let round = extension.round;
         let all_replied = extension.outstanding(config).is_empty();
-        let event = match won {
-            _ if keys.tombstone.is_some() || extension.proves_loss(config) => {
-                Some(Event::NotExtended { round, reason: ExtendFailure::Lost })
-            }
-            Some(valid_until) => Some(Event::Extended { round, valid_until }),
+        let has_ended = keys.tombstone.is_some();
+        let outcome = if has_ended || extension.proves_loss(config) {
+            Some(Event::NotExtended { round, reason: ExtendFailure::Lost })
+        } else if let Some(valid_until) = won_until {
+            Some(Event::Extended { round, valid_until })
+        } else if all_replied {
+            Some(Event::NotExtended { round, reason: ExtendFailure::NoQuorum })
+        } else {
             // Await all replies even if the round cannot win, because they may show that the lease is lost.
-            None => all_replied.then_some(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }),
+            None
         };
-        if let Some(event) = event.filter(|_| self.outcome_pending) {
+        if self.outcome_pending
+            && let Some(outcome) = outcome
+        {
             self.outcome_pending = false;
-            out.push(Output::Event(event));
-        } else if extends && extension.has_won() && keys.tombstone.is_some() {
+            out.push(Output::Event(outcome));
+        } else if extends && extension.has_won() && has_ended {
+            // The tombstone arrived after the caller was told that the lease is extended.
             out.push(Output::Event(Event::Lost(LostReason::QuorumGone)));
         }
-        if keys.tombstone.is_none() {
+        if !has_ended {
             extension.restore(keys, config, out);
         }
         all_replied

@@ -32,8 +32,10 @@ impl<const MAX: usize> Votes<MAX> {
     /// The largest set of nodes whose epochs `agree` with that of one node.
     pub(super) fn largest(&self, agree: impl Fn(Option<u64>, Option<u64>) -> bool) -> NodeSet {
         let epochs = self.nodes.iter().map(|node| self.epochs[node.index()]);
-        let sets = epochs.map(|one| (self.nodes_where(|other| agree(one, other)), one));
-        sets.max_by_key(|(nodes, epoch)| (nodes.len(), *epoch)).map_or(NodeSet::EMPTY, |(nodes, _)| nodes)
+        let groups = epochs.map(|epoch| (self.nodes_where(|other| agree(epoch, other)), epoch));
+        // The epoch breaks ties, so that the numbering of the nodes does not.
+        let largest = groups.max_by_key(|(nodes, epoch)| (nodes.len(), *epoch));
+        largest.map_or(NodeSet::EMPTY, |(nodes, _)| nodes)
     }
 
     pub(super) fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {

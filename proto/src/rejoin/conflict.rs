@@ -25,20 +25,28 @@ impl Owners {
     /// The owners of the lease at this position of a page or a write.
     pub fn of(entries: &[Entry], at: usize) -> Self {
         let entry = &entries[at];
+        if entry.owner != Owner::CONFLICT {
+            return entry.owner.into();
+        }
+        // An entry with a TTL of 0 is a deletion, and lists no owner.
         let is_listed = |other: &&Entry| {
-            entry.owner == Owner::CONFLICT
-                && other.owner != Owner::CONFLICT
-                && other.kind == entry.kind
-                && other.remaining_ttl > 0
+            other.kind == entry.kind && other.owner != Owner::CONFLICT && other.remaining_ttl > 0
         };
-        Self::new(entries[..at].iter().rev().take_while(is_listed).map(|other| other.owner))
-            .unwrap_or_else(|| entry.owner.into())
+        let listed = entries[..at].iter().rev().take_while(is_listed);
+        // Without a list, the conflict value stands for every owner.
+        Self::new(listed.map(|other| other.owner)).unwrap_or_default()
     }
 
     /// `None` if there is no owner.
     pub(super) fn new(owners: impl Iterator<Item = Owner>) -> Option<Self> {
         let owners = Self(owners.collect());
-        (!owners.0.is_empty()).then(|| if owners.covers_all_owners() { Self::default() } else { owners })
+        if owners.0.is_empty() {
+            None
+        } else if owners.covers_all_owners() {
+            Some(Self::default())
+        } else {
+            Some(owners)
+        }
     }
 
     /// Whether the key protects this owner's lease.
@@ -59,7 +67,11 @@ impl Owners {
     /// Removes an owner that releases a key with this `value`. If it was the last owner, it also becomes the
     /// key's value, so that the release then deletes the key.
     pub fn release(&mut self, owner: Owner, value: &mut Owner) {
-        if *value == Owner::CONFLICT && self.0.remove(&owner) && self.0.is_empty() {
+        if *value != Owner::CONFLICT {
+            return;
+        }
+        let was_listed = self.0.remove(&owner);
+        if was_listed && self.0.is_empty() {
             *value = owner;
             *self = Self::default();
         }
@@ -67,10 +79,14 @@ impl Owners {
 
     /// The value of a key that protects these owners.
     pub(super) fn value(&self) -> Owner {
-        self.iter().next().filter(|_| self.0.len() == 1).unwrap_or(Owner::CONFLICT)
+        match self.0.first() {
+            Some(&owner) if self.0.len() == 1 => owner,
+            _ => Owner::CONFLICT,
+        }
     }
 
     pub(super) fn intersection(&self, other: &Self) -> Option<Self> {
+        // Try the owners of both lists, because one may stand for every owner without naming them.
         let all = self.iter().chain(other.iter());
         Self::new(all.filter(|owner| self.contains(*owner) && other.contains(*owner)))
     }
@@ -79,9 +95,10 @@ impl Owners {
     /// conflict value without a list is rewritten only to a single owner, because its node may be
     /// unable to store lists.
     pub(super) fn exceeds(&self, needed: &Self) -> bool {
-        match self.covers_all_owners() {
-            true => needed.value() != Owner::CONFLICT,
-            false => self.iter().any(|owner| !needed.contains(owner)),
+        if self.covers_all_owners() {
+            needed.value() != Owner::CONFLICT
+        } else {
+            self.iter().any(|owner| !needed.contains(owner))
         }
     }
 

@@ -39,6 +39,7 @@ impl Floor {
 
     /// How far the counters are ahead of every clock.
     pub(crate) const fn lead(self) -> u64 {
+        // An admission adds 1 to the floor, and a node's bound is up to `HIGH_LEAD` above its counters.
         self.counter_bound.saturating_sub(self.clock + HIGH_LEAD + 1)
     }
 
@@ -48,6 +49,7 @@ impl Floor {
         if exact && self.counter_bound == 0 {
             return 0;
         }
-        self.counter_bound.saturating_add(self.lead().min(MAX_SKIPPED_TOKENS)).max(self.clock).max(self.token)
+        let skipped = self.lead().min(MAX_SKIPPED_TOKENS);
+        self.counter_bound.saturating_add(skipped).max(self.clock).max(self.token)
     }
 }

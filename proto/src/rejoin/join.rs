@@ -118,7 +118,8 @@ impl<const MAX: usize> Join<MAX> {
 
     /// Takes exactly one reply for each request. It is `None` if the node failed or was silent.
     pub(crate) fn handle(&mut self, node: NodeId, reply: Option<Record>) -> Option<Step> {
-        if !self.asked.remove(node) {
+        let was_asked = self.asked.remove(node);
+        if !was_asked {
             return None;
         }
         match reply {
@@ -128,8 +129,10 @@ impl<const MAX: usize> Join<MAX> {
             }
             None => self.note_silence(node),
         }
+        if !self.is_phase_complete() {
+            return None;
+        }
         match self.phase {
-            _ if !self.is_phase_complete() => None,
             Phase::Probing | Phase::Revoking => Some(self.after_probe()),
             Phase::Claiming => Some(self.after_claims()),
             Phase::ProbingAgain => Some(self.after_second_probe()),
@@ -147,7 +150,8 @@ impl<const MAX: usize> Join<MAX> {
 
     /// Whether the voters are a quorum, and all in one epoch.
     pub(crate) fn is_united(&self) -> bool {
-        self.quorum.is_reached_by(self.voters().len()) && self.epochs().min() == self.epochs().max()
+        let share_an_epoch = self.epochs().min() == self.epochs().max();
+        self.quorum.is_reached_by(self.voters().len()) && share_an_epoch
     }
 
     pub(crate) fn is_bootstrap(&self) -> bool {
@@ -187,6 +191,7 @@ impl<const MAX: usize> Join<MAX> {
         if self.is_united() && non_voters.is_empty() {
             return self.done(JoinOutcome::NotNeeded);
         }
+        // A bootstrap needs every node, because a silent one may have the largest counters.
         if !has_quorum && !silent.is_empty() {
             return self.done(JoinOutcome::Unanswered { silent });
         }
@@ -202,20 +207,25 @@ impl<const MAX: usize> Join<MAX> {
 
     fn prepare_bootstrap(&mut self, voters: NodeSet) -> Step {
         let known = self.quorum.all().without(self.with(Counters::Missing));
-        let is_lost = self.plan.start == Start::UnlessLost
-            && !self.with(Counters::Kept).is_empty()
-            && !self.quorum.is_reached_by(known.len());
+        let was_used = !self.with(Counters::Kept).is_empty();
+        let is_lost =
+            self.plan.start == Start::UnlessLost && was_used && !self.quorum.is_reached_by(known.len());
         // Probe once more, because a probe is not atomic. Another client's bootstrap can complete between two
         // replies, which looks like a loss of data. A new probe finds that bootstrap on every node.
         if (is_lost || !voters.is_empty()) && !self.has_rechecked {
             self.has_rechecked = true;
             return self.ask(Phase::Probing, self.quorum.all());
         }
-        match self.phase {
-            _ if is_lost => self.done(JoinOutcome::CountersLost { known }),
-            _ if voters.is_empty() => self.claim(self.quorum.all()),
-            Phase::Probing => self.ask(Phase::Revoking, voters),
-            _ => self.done(JoinOutcome::Stopped { at: voters }),
+        if is_lost {
+            self.done(JoinOutcome::CountersLost { known })
+        } else if voters.is_empty() {
+            self.claim(self.quorum.all())
+        } else if self.phase == Phase::Probing {
+            // A bootstrap claims every node, and only a non-voting node accepts a claim.
+            self.ask(Phase::Revoking, voters)
+        } else {
+            // These nodes may have kept their votes despite the revocation.
+            self.done(JoinOutcome::Stopped { at: voters })
         }
     }
 
@@ -236,26 +246,27 @@ impl<const MAX: usize> Join<MAX> {
         // Probe again: while the last claim was in flight, other nodes may have been admitted, used
         // and wiped.
         self.max_counter = 0;
-        self.ask(Phase::ProbingAgain, self.nodes_where(|_| true))
+        let responded = self.nodes_where(|_| true);
+        self.ask(Phase::ProbingAgain, responded)
     }
 
     fn after_second_probe(&mut self) -> Step {
         let claimed = self.showing_claim();
         let voters = self.voters();
         if self.is_bootstrap() {
+            if !self.can_bootstrap(claimed) {
+                return self.done(JoinOutcome::Stopped { at: self.claimed.without(claimed) });
+            }
             let new = claimed.intersection(self.with(Counters::Missing));
-            return if !self.can_bootstrap(claimed) {
-                self.done(JoinOutcome::Stopped { at: self.claimed.without(claimed) })
-            } else if new.is_empty() || !self.with(Counters::Kept).is_empty() {
-                // Mark no node as new if some have counters, because the others may have lost theirs.
-                self.admit()
-            } else {
-                self.ask(Phase::MarkingNew, new)
-            };
+            // Mark no node as new if some have counters, because the others may have lost theirs.
+            if new.is_empty() || !self.with(Counters::Kept).is_empty() {
+                return self.admit();
+            }
+            return self.ask(Phase::MarkingNew, new);
         }
         if claimed.is_empty() || !self.quorum.is_reached_by(voters.len()) {
-            return self
-                .done(JoinOutcome::Stopped { at: self.quorum.all().without(voters).without(claimed) });
+            let at = self.quorum.all().without(voters).without(claimed);
+            return self.done(JoinOutcome::Stopped { at });
         }
         self.claimed = claimed;
         self.raise()
@@ -309,14 +320,18 @@ impl<const MAX: usize> Join<MAX> {
         let admitted = self.claimed.intersection(self.raised());
         let epoch = self.plan.epoch;
         let floor = self.floor();
-        self.done(match self.is_bootstrap() {
-            true if self.quorum.is_reached_by(admitted.len()) => JoinOutcome::Started { floor },
-            false if !admitted.is_empty() => JoinOutcome::Joined { admitted, epoch, floor },
-            _ => JoinOutcome::Stopped { at: self.claimed.without(admitted) },
-        })
+        let outcome = if self.is_bootstrap() && self.quorum.is_reached_by(admitted.len()) {
+            JoinOutcome::Started { floor }
+        } else if !self.is_bootstrap() && !admitted.is_empty() {
+            JoinOutcome::Joined { admitted, epoch, floor }
+        } else {
+            JoinOutcome::Stopped { at: self.claimed.without(admitted) }
+        };
+        self.done(outcome)
     }
 
     fn merge_record(&mut self, record: &Record) {
+        // Every admission must carry the same floor and settings, and the outcome reports that floor.
         if self.phase == Phase::Admitting {
             return;
         }
@@ -364,14 +379,17 @@ impl<const MAX: usize> Join<MAX> {
         if !at.is_empty() {
             return Some(JoinOutcome::OtherSize { at });
         }
-        let at = self.nodes_where(|status| status.cluster.is_some() && status.cluster != self.cluster());
+        let cluster = self.cluster();
+        let at = self.nodes_where(|status| status.cluster.is_some() && status.cluster != cluster);
         (!at.is_empty()).then_some(JoinOutcome::OtherCluster { at })
     }
 
     /// The cluster that most nodes name.
     fn cluster(&self) -> Option<u64> {
-        let named = || self.nodes.iter().flatten().filter_map(|status| status.cluster);
-        named().max_by_key(|one| (named().filter(|other| other == one).count(), *one))
+        let clusters = || self.nodes.iter().flatten().filter_map(|status| status.cluster);
+        let support = |cluster: u64| clusters().filter(|other| *other == cluster).count();
+        // The ID breaks ties, so that the order of a client's list does not.
+        clusters().max_by_key(|&cluster| (support(cluster), cluster))
     }
 
     fn epochs(&self) -> impl Iterator<Item = u64> {

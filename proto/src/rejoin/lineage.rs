@@ -36,13 +36,18 @@ pub struct History {
 
 impl Lineage {
     /// The lineage of a new epoch, given the lineages of the voters that are raised into it.
-    pub(super) fn after(epoch: u64, seen: impl Iterator<Item = Self>) -> Self {
-        let by_distance = |seen: Self| [seen.epoch].into_iter().chain(seen.earlier).enumerate();
-        let (mut all, mut earlier): (Vec<_>, _) = (seen.flat_map(by_distance).collect(), Vec::new());
-        all.sort_unstable();
-        for (_, epoch) in all {
-            if earlier.len() < MAX_PREDECESSORS && !earlier.contains(&epoch) {
-                earlier.push(epoch);
+    pub(super) fn after(epoch: u64, lineages: impl Iterator<Item = Self>) -> Self {
+        // Order the epochs by their distance from the new one, so that the limit drops the most distant.
+        let mut by_distance = Vec::new();
+        for lineage in lineages {
+            let epochs = [lineage.epoch].into_iter().chain(lineage.earlier);
+            by_distance.extend(epochs.enumerate());
+        }
+        by_distance.sort_unstable();
+        let mut earlier = Vec::new();
+        for (_, predecessor) in by_distance {
+            if earlier.len() < MAX_PREDECESSORS && !earlier.contains(&predecessor) {
+                earlier.push(predecessor);
             }
         }
         Self { epoch, earlier }
@@ -61,8 +66,10 @@ impl FromStr for Lineage {
     type Err = ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut earlier = text.split(' ').map(str::parse).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { epoch: earlier.remove(0), earlier })
+        let mut epochs = text.split(' ').map(str::parse).collect::<Result<Vec<_>, _>>()?;
+        // `split` yields at least one word, even for an empty text.
+        let epoch = epochs.remove(0);
+        Ok(Self { epoch, earlier: epochs })
     }
 }
 

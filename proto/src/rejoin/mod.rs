@@ -128,14 +128,12 @@ impl<const MAX: usize> Rejoin<MAX> {
     /// Begins by probing every node.
     pub fn new(settings: Settings, now: Timestamp) -> (Self, Step) {
         let all = settings.quorum.all();
-        let survey = Survey::new(settings, vec![None; all.len()]);
-        let floor = Floor::default();
         let mut rejoin = Self {
-            survey,
+            survey: Survey::new(settings, vec![None; all.len()]),
             phase: Phase::Done,
             join: None,
             pending: all,
-            floor,
+            floor: Floor::default(),
             other_rejoins: None,
             copied_quarantine: None,
             has_revoked: false,
@@ -148,7 +146,7 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     /// What to send to this node for [`Step::Ask`].
     pub fn command(&self, node: NodeId) -> Command {
-        let seen = self.survey.probes[node.index()].as_ref().and_then(|probe| probe.record.epoch);
+        let probed_epoch = self.survey.probes[node.index()].as_ref().and_then(|probe| probe.record.epoch);
         match (&self.phase, &self.join) {
             (Phase::Preparing(commands), _) => commands.get(&node).cloned().unwrap_or(Command::Probe),
             (Phase::Joining, Some(join)) => {
@@ -157,17 +155,22 @@ impl<const MAX: usize> Rejoin<MAX> {
                     self.copied_quarantine.is_some() || !matches!(request, Request::Admit { .. }),
                     "an admission before the copy: {self:?}"
                 );
-                let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. });
-                Command::Join { request, seating: self.survey.roster.seating(node).filter(|_| seats) }
+                let seating = match request {
+                    Request::Raise { .. } | Request::Admit { .. } => self.survey.roster.seating(node),
+                    _ => None,
+                };
+                Command::Join { request, seating }
             }
-            (Phase::Transferring(transfer, _), _) => match (transfer.command(node), seen) {
-                (Command::Read { claimed, after, .. }, Some(epoch))
-                    if mutated!(self.plan().mutants, CopyBeforeRaise) =>
+            (Phase::Transferring(transfer, _), _) => {
+                let mut command = transfer.command(node);
+                if mutated!(self.plan().mutants, CopyBeforeRaise)
+                    && let Command::Read { epoch, .. } = &mut command
+                    && let Some(probed_epoch) = probed_epoch
                 {
-                    Command::Read { epoch, claimed, after }
+                    *epoch = probed_epoch;
                 }
-                (command, _) => command,
-            },
+                command
+            }
             _ => Command::Probe,
         }
     }
@@ -202,31 +205,44 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     /// Takes one node's response. Pass exactly one for each command, and drop any that comes later.
     pub fn handle(&mut self, now: Timestamp, node: NodeId, response: Response) -> Option<Step> {
-        if !self.pending.remove(node) {
+        let was_pending = self.pending.remove(node);
+        if !was_pending {
             return None;
         }
-        let complete = self.pending.is_empty();
+        let all_responded = self.pending.is_empty();
         match (&mut self.phase, response) {
             (Phase::Probing { probes, histories, nodes, start, round_trip }, response) => {
                 if let Response::Probed(probe) = response {
-                    round_trip.get_or_insert(now.since(*start));
+                    if round_trip.is_none() {
+                        *round_trip = Some(now.since(*start));
+                    }
                     probes[node.index()] = Some(probe);
                 }
-                let (probes, nodes, round_trip) =
-                    complete.then(|| (core::mem::take(probes), *nodes, round_trip.unwrap_or_default()))?;
-                let survey =
-                    Survey::with_histories(self.survey.settings.clone(), probes, core::mem::take(histories));
-                let before = core::mem::replace(&mut self.survey, survey);
-                self.take_seats(&before.roster.seats).or_else(|| self.after_probe(now, nodes, round_trip))
+                if !all_responded {
+                    return None;
+                }
+                let nodes = *nodes;
+                let round_trip = round_trip.unwrap_or_default();
+                let probes = core::mem::take(probes);
+                let histories = core::mem::take(histories);
+                let survey = Survey::with_histories(self.survey.settings.clone(), probes, histories);
+                let previous = core::mem::replace(&mut self.survey, survey);
+                if let Some(stop) = self.take_seats(&previous.roster.seats) {
+                    return Some(stop);
+                }
+                self.after_probe(now, nodes, round_trip)
             }
-            (Phase::Preparing(_), _) => complete.then(|| self.probe(now, self.survey.settings.quorum.all())),
+            (Phase::Preparing(_), _) if all_responded => {
+                Some(self.probe(now, self.survey.settings.quorum.all()))
+            }
+            (Phase::Preparing(_), _) => None,
             (Phase::Joining, response) => {
                 let reply = if let Response::Probed(probe) = response { Some(probe.record) } else { None };
                 self.advance_join(now, [(node, reply)])
             }
             (Phase::Transferring(transfer, _), response) => {
                 transfer.note(node, response);
-                if complete { self.transfer(now) } else { None }
+                if all_responded { self.transfer(now) } else { None }
             }
             (Phase::Waiting(_) | Phase::Done, _) => {
                 debug_assert!(false, "a command was pending although none was sent");
@@ -267,20 +283,24 @@ impl<const MAX: usize> Rejoin<MAX> {
     /// After the second probe, chooses the generations of the claimed nodes. `before` has the seats as they
     /// were before the claims. Returns a step only if the run must stop.
     fn take_seats(&mut self, before: &[Seat]) -> Option<Step> {
-        let join = self.join.as_ref().filter(|join| join.phase == join::Phase::ProbingAgain)?;
+        let join = self.join.as_ref()?;
+        if join.phase != join::Phase::ProbingAgain {
+            return None;
+        }
         let Survey { settings, probes, roster, .. } = &mut self.survey;
         // Check all nodes, because the join also admits a node whose reply to the claim was lost.
         for node in settings.quorum.all().iter() {
-            let probe =
-                probes[node.index()].as_ref().filter(|probe| probe.record.joining == Some(join.plan.epoch));
-            let (Some(probe), Some(index)) = (probe, roster.seat_of(node)) else { continue };
+            let Some(probe) = &probes[node.index()] else { continue };
+            if probe.record.joining != Some(join.plan.epoch) {
+                continue;
+            }
+            let Some(index) = roster.seat_of(node) else { continue };
             // Stop if the seat has a new generation that may be more recent than this node's reply.
             // Another run may have taken over, and a still greater generation would displace the
             // server that it admits.
             let seat = roster.seats[index];
-            if before.get(index).is_some_and(|old| old.generation < seat.generation)
-                && !seat.precedes(probe.time)
-            {
+            let has_new_generation = before.get(index).is_some_and(|old| old.generation < seat.generation);
+            if has_new_generation && !seat.precedes(probe.time) {
                 let at = join.claimed;
                 return Some(self.done(JoinOutcome::Stopped { at }));
             }
@@ -297,8 +317,11 @@ impl<const MAX: usize> Rejoin<MAX> {
             self.join = Some(self.survey.join());
         }
         if self.floor.has_clock() {
-            self.survey.probes.iter().flatten().for_each(|probe| self.floor.note(probe.record, probe.time));
-            self.join.as_mut()?.raise_floor(self.floor.value(self.survey.settings.exact_floor));
+            for probe in self.survey.probes.iter().flatten() {
+                self.floor.note(probe.record, probe.time);
+            }
+            let floor = self.floor.value(self.survey.settings.exact_floor);
+            self.join.as_mut()?.raise_floor(floor);
         }
         let replies: Vec<_> = nodes.iter().map(|node| (node, self.survey.reply(node))).collect();
         self.advance_join(now, replies)
@@ -307,40 +330,59 @@ impl<const MAX: usize> Rejoin<MAX> {
     /// The step to take if the join should not begin now.
     fn step_before_join(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
         let survey = &self.survey;
-        let base_pause = self.plan().courtesy;
         if !survey.revocations.is_empty() && !self.has_revoked {
             self.has_revoked = true;
             return Some(self.prepare(survey.revocations.clone()));
         }
-        if let Some((lineage, raises)) = survey.catch_up().filter(|_| self.catch_up_epoch.is_none()) {
+        // Voters that can enter an existing epoch need no new one (`R26`).
+        if self.catch_up_epoch.is_none()
+            && let Some((lineage, raises)) = survey.catch_up()
+        {
             self.catch_up_epoch = Some(lineage.epoch);
             self.lineage = Some(lineage);
             return Some(self.prepare(raises));
         }
-        let ignored = survey.settings.stragglers.intersection(survey.voters());
-        if survey.is_united() && survey.outside_main_epoch().without(ignored).is_empty() {
-            let quarantine = survey.responded().iter().filter_map(|node| survey.remaining(node)).min();
-            return match quarantine {
-                Some(left) => Some(self.wait(now + left.min(POLL))),
+        let stragglers = survey.settings.stragglers.intersection(survey.voters());
+        let must_join = survey.outside_main_epoch().without(stragglers);
+        if survey.is_united() && must_join.is_empty() {
+            let shortest_quarantine =
+                survey.responded().iter().filter_map(|node| survey.remaining(node)).min();
+            return match shortest_quarantine {
+                Some(quarantine) => Some(self.wait(now + quarantine.min(POLL))),
+                // Only stragglers are outside the epoch, and a join would create a new one just for them.
                 None if survey.needs_rejoin() => Some(self.done(JoinOutcome::NotNeeded)),
                 // Let the join run, so that it reports any node of another cluster.
                 None => None,
             };
         }
-        let other_rejoins = survey.other_rejoins_digest().filter(|_| !base_pause.is_zero())?;
-        let (_, since) = *self.other_rejoins.insert(
-            self.other_rejoins.filter(|(known, _)| *known == other_rejoins).unwrap_or((other_rejoins, now)),
-        );
+        self.wait_for_other_rejoin(now, round_trip)
+    }
+
+    /// A pause, if another client's rejoin seems to be making progress. `None` lets this run take over.
+    fn wait_for_other_rejoin(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
+        let base_pause = self.plan().courtesy;
+        if base_pause.is_zero() {
+            return None;
+        }
+        let digest = self.survey.other_rejoins_digest()?;
+        let unchanged_since = match self.other_rejoins {
+            Some((known, since)) if known == digest => since,
+            _ => now,
+        };
+        self.other_rejoins = Some((digest, unchanged_since));
         // Taking over restarts the copy, so the other rejoin gets more time with each page. If nothing is
         // claimed, the epochs may differ only because a raise is in progress, which one more probe shows.
-        let pages = survey.probes.iter().flatten().map(|probe| probe.progress).max().unwrap_or(0);
+        let pages = self.survey.probes.iter().flatten().map(|probe| probe.progress).max().unwrap_or(0);
         let pauses =
             u32::try_from(pages).unwrap_or(u32::MAX).saturating_add(TAKEOVER_PAUSES).min(MAX_TAKEOVER_PAUSES);
-        let (pause, takeover_timeout) = match other_rejoins {
+        let (pause, takeover_timeout) = match digest {
             0 => (base_pause, base_pause),
             _ => (base_pause * (pauses / 6).max(1), base_pause * pauses + round_trip * TAKEOVER_PAUSES),
         };
-        (now.since(since) < takeover_timeout).then(|| self.wait(now + pause))
+        if now.since(unchanged_since) >= takeover_timeout {
+            return None;
+        }
+        Some(self.wait(now + pause))
     }
 
     /// Passes replies to the join, and carries out its next step.
@@ -350,37 +392,39 @@ impl<const MAX: usize> Rejoin<MAX> {
         replies: impl IntoIterator<Item = (NodeId, Option<Record>)>,
     ) -> Option<Step> {
         let join = self.join.as_mut()?;
-        let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(node, reply))? {
+        // Only the reply that completes the join's phase yields a step.
+        let step = replies.into_iter().find_map(|(node, reply)| join.handle(node, reply))?;
+        let nodes = match step {
             Step::Ask(nodes) => nodes,
             Step::Done(outcome) => return Some(self.done(self.survey.report_replaced(outcome))),
             Step::Wait(_) => unreachable!("a join never waits"),
         };
         let Settings { quorum, plan, .. } = self.survey.settings;
         if join.phase == join::Phase::Raising && !self.survey.histories.is_empty() {
-            let seen = nodes.iter().filter_map(|node| self.survey.lineage(node));
-            self.lineage = Some(Lineage::after(plan.epoch, seen));
+            let lineages = nodes.iter().filter_map(|node| self.survey.lineage(node));
+            self.lineage = Some(Lineage::after(plan.epoch, lineages));
         }
         let copies_early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied_quarantine.is_none();
-        let (epoch, sources_and_targets, quarantine) = match join.request(NodeId::new(0)) {
+        // Every node gets the same kind of request. An admission waits until the leases are copied (`R15`).
+        let transfer = match join.request(NodeId::new(0)) {
             Request::Handshake { .. } => return Some(self.probe(now, nodes)),
             Request::Admit { epoch, terms, .. } if join.is_bootstrap() => {
-                (epoch, (nodes, nodes), self.survey.settings.quarantine(terms.longest))
+                let quarantine = self.survey.settings.quarantine(terms.longest);
+                Transfer::new(quorum, epoch, nodes, nodes, quarantine, plan.mutants)
             }
             Request::Admit { epoch, .. } if self.copied_quarantine.is_none() => {
-                (epoch, (join.raised(), nodes), 0)
+                Transfer::new(quorum, epoch, join.raised(), nodes, 0, plan.mutants)
             }
             Request::Raise { epoch, .. } if copies_early && self.survey.responded() != nodes => {
-                (epoch, (nodes, self.survey.responded().without(nodes)), 0)
+                let targets = self.survey.responded().without(nodes);
+                Transfer::new(quorum, epoch, nodes, targets, 0, plan.mutants)
             }
             _ => {
                 self.phase = Phase::Joining;
                 return Some(self.send_to(nodes));
             }
         };
-        self.phase = Phase::Transferring(
-            Box::new(Transfer::new(quorum, epoch, sources_and_targets, quarantine, plan.mutants)),
-            nodes,
-        );
+        self.phase = Phase::Transferring(Box::new(transfer), nodes);
         self.transfer(now)
     }
 
@@ -403,8 +447,11 @@ impl<const MAX: usize> Rejoin<MAX> {
             postponed.without(ready)
         };
         self.phase = Phase::Joining;
-        self.advance_join(now, failed.iter().map(|node| (node, None)))
-            .or_else(|| Some(self.send_to(postponed.without(failed))))
+        // The join awaits a reply from every postponed node, so report those that are not asked as silent.
+        if let Some(step) = self.advance_join(now, failed.iter().map(|node| (node, None))) {
+            return Some(step);
+        }
+        Some(self.send_to(postponed.without(failed)))
     }
 
     fn probe(&mut self, now: Timestamp, nodes: NodeSet) -> Step {
@@ -445,11 +492,14 @@ impl<const MAX: usize> Rejoin<MAX> {
     fn done(&mut self, outcome: JoinOutcome) -> Step {
         self.phase = Phase::Done;
         self.pending = NodeSet::EMPTY;
-        let Some(epoch) = self.catch_up_epoch.filter(|_| outcome == JoinOutcome::NotNeeded) else {
-            return Step::Done(outcome);
-        };
-        let floor =
-            self.survey.probes.iter().flatten().filter_map(|probe| probe.record.high).max().unwrap_or(0);
-        Step::Done(JoinOutcome::Joined { admitted: NodeSet::EMPTY, epoch, floor })
+        // A catch-up leaves nothing for the join to do, but the run has still moved voters to a common epoch.
+        if outcome == JoinOutcome::NotNeeded
+            && let Some(epoch) = self.catch_up_epoch
+        {
+            let counter_bounds = self.survey.probes.iter().flatten().filter_map(|probe| probe.record.high);
+            let floor = counter_bounds.max().unwrap_or(0);
+            return Step::Done(JoinOutcome::Joined { admitted: NodeSet::EMPTY, epoch, floor });
+        }
+        Step::Done(outcome)
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::message::{Command, Entry, Kind, Page, Probe, Response};
 use super::seat::Seating;
 use crate::mutant::{Mutants, mutated};
+use crate::node::lua::TOMBSTONE_PREFIX;
 use crate::node::{Entries, NodeState, Obstacle, Store, join};
 use crate::values::{Ending, Record};
 use crate::{Owner, Request, Ttl};
@@ -55,30 +56,40 @@ impl Node {
             Command::Probe => self.probe(),
             Command::Join { request, ref seating } => {
                 let _ = join(&mut self.state, request, mutants);
+                let is_unclaimed_non_voter = before.epoch.is_none() && before.joining.is_none();
                 if self.state.record.epoch != before.epoch {
-                    self.seating = seating.clone().or(self.seating.take().filter(|_| before.epoch.is_some()));
-                } else if request == (Request::Forget { from: 0 })
-                    && before.epoch.or(before.joining).is_none()
-                    && let (Some(own), Some(seating)) = (&mut self.seating, seating)
-                {
-                    own.clone_from(seating);
+                    // An admission replaces the whole node record. Other steps keep the seating, unless they
+                    // carry a new one.
+                    let was_admitted = before.epoch.is_none();
+                    if was_admitted || seating.is_some() {
+                        self.seating.clone_from(seating);
+                    }
+                } else if request == (Request::Forget { from: 0 }) && is_unclaimed_non_voter {
+                    // A server without a vote to revoke can still record that it has vacated its seat.
+                    if self.seating.is_some() && seating.is_some() {
+                        self.seating.clone_from(seating);
+                    }
                 }
                 self.probe()
             }
-            Command::Read { epoch, claimed, ref after }
-                if (if claimed { is_claimed(epoch) } else { before.epoch == Some(epoch) })
-                    || mutated!(mutants, PageWithoutVote) =>
-            {
+            Command::Read { epoch, claimed, ref after } => {
+                let may_read = if claimed { is_claimed(epoch) } else { before.epoch == Some(epoch) };
+                if !may_read && !mutated!(mutants, PageWithoutVote) {
+                    return Response::Failed;
+                }
                 Response::Page(self.read(after.as_deref(), page))
             }
-            Command::Write { epoch, quarantine, ref entries }
-                if is_claimed(epoch) || mutated!(mutants, WriteWithoutClaim) =>
-            {
+            Command::Write { epoch, quarantine, ref entries } => {
+                // A delayed write must not change a node that has since been admitted, or claimed again.
+                if !is_claimed(epoch) && !mutated!(mutants, WriteWithoutClaim) {
+                    return Response::Failed;
+                }
                 self.quarantine = self.quarantine.max(quarantine);
-                entries.iter().for_each(|entry| self.write(entry));
+                for entry in entries {
+                    self.write(entry);
+                }
                 Response::Written
             }
-            Command::Read { .. } | Command::Write { .. } => Response::Failed,
         }
     }
 
@@ -91,26 +102,32 @@ impl Node {
 
     fn read(&self, after: Option<&str>, page: usize) -> Page {
         let tombstones = self.tombstones.iter().map(|(&owner, &(ending, remaining_ttl))| {
-            (
-                format!("{}{owner}", crate::node::lua::TOMBSTONE_PREFIX),
-                Entry { kind: Kind::Tombstone(ending), owner, remaining_ttl },
-            )
+            let entry = Entry { kind: Kind::Tombstone(ending), owner, remaining_ttl };
+            (format!("{TOMBSTONE_PREFIX}{owner}"), entry)
         });
-        let lease = |(owner, remaining_ttl)| {
-            (NAME.to_owned(), Entry { kind: Kind::Lease(NAME.to_owned()), owner, remaining_ttl })
-        };
-        let index = tombstones.chain(self.state.lock.map(lease));
+        let lease = self.state.lock.map(|(owner, remaining_ttl)| {
+            let entry = Entry { kind: Kind::Lease(NAME.to_owned()), owner, remaining_ttl };
+            (NAME.to_owned(), entry)
+        });
+        let index = tombstones.chain(lease);
         let listed = index.filter(|(name, _)| after.is_none_or(|after| name.as_str() > after)).take(page);
         let (mut names, entries): (Vec<_>, Vec<_>) = listed.unzip();
-        Page { next: names.pop().filter(|_| entries.len() == page), entries, quarantine: self.quarantine }
+        // Like the script, continue after every full page, even if it has the last entry.
+        let next = if entries.len() == page { names.pop() } else { None };
+        Page { entries, next, quarantine: self.quarantine }
     }
 
     fn write(&mut self, &Entry { ref kind, owner, remaining_ttl }: &Entry) {
         match *kind {
             Kind::Tombstone(ending) => self.end(owner, ending, remaining_ttl),
+            Kind::Lease(_) if remaining_ttl == 0 => self.state.lock = None,
             Kind::Lease(_) => {
-                let own = self.state.lock.filter(|(held, _)| *held == owner).map_or(0, |(_, left)| left);
-                self.state.lock = (remaining_ttl > 0).then_some((owner, remaining_ttl.max(own)));
+                // The owner's own key is never shortened.
+                let present_ttl = match self.state.lock {
+                    Some((holder, ttl)) if holder == owner => ttl,
+                    _ => 0,
+                };
+                self.state.lock = Some((owner, remaining_ttl.max(present_ttl)));
             }
         }
     }

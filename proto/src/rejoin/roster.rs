@@ -41,8 +41,8 @@ struct ProbedServer<'a> {
     node: NodeId,
     probe: &'a Probe,
     address_digest: u64,
-    /// Its seat, according to its own record.
-    own: Option<(usize, Seat)>,
+    /// The index and the state of its seat, according to its own record.
+    recorded: Option<(usize, Seat)>,
     /// The server has not restarted since it last voted, so its record is not from an old dump.
     is_same_process: bool,
 }
@@ -65,36 +65,50 @@ impl Roster {
             occupants: vec![None; address_digests.len()],
             ..Self::default()
         };
-        let server = |index: usize| {
+        let mut servers = Vec::new();
+        let mut silent = NodeSet::EMPTY;
+        for (index, probe) in probes.iter().enumerate() {
             let node = NodeId::new(index);
-            let probe = probes[index].as_ref()?;
-            let own = seating(probe, address_digests).map(|own| (own.seat, own.roster[own.seat]));
-            Some(ProbedServer {
+            let Some(probe) = probe else {
+                silent.insert(node);
+                continue;
+            };
+            servers.push(ProbedServer {
                 node,
                 probe,
                 address_digest: address_digests[index],
-                own,
+                recorded: seating(probe, address_digests).map(|own| (own.seat, own.roster[own.seat])),
                 is_same_process: same_process.contains(node),
-            })
-        };
-        let mut servers: Vec<_> = (0..probes.len()).filter_map(server).collect();
+            });
+        }
+
         // Voters get their seats first, because a list can have both a voter and its copy.
         servers.sort_by_key(|server| !server.votes());
-        servers.retain(|server| !roster.keep_seat(server));
-        let held: Vec<_> = roster.occupants.iter().map(Option::is_some).collect();
-        for silent in (0..probes.len()).filter(|node| probes[*node].is_none()) {
-            if let Some(seat) = roster.free_seat_at(address_digests[silent]) {
-                roster.occupants[seat] = Some(NodeId::new(silent));
+        let mut unseated = Vec::new();
+        for server in servers {
+            match roster.current_seat(&server) {
+                Some(seat) => roster.occupants[seat] = Some(server.node),
+                None => unseated.push(server),
             }
         }
-        servers.sort_by_key(|server| {
-            (
-                roster.free_seat_at(server.address_digest).is_none(),
-                roster.former_seat(server).is_none(),
-                server.node,
-            )
+        let held: Vec<_> = roster.occupants.iter().map(Option::is_some).collect();
+
+        // A silent node keeps the seat at its address, so that no other server takes it.
+        for node in silent.iter() {
+            if let Some(seat) = roster.free_seat_at(address_digests[node.index()]) {
+                roster.occupants[seat] = Some(node);
+            }
+        }
+
+        // Servers with a right to a particular seat choose before those that may take any.
+        unseated.sort_by_key(|server| {
+            let has_seat_at_address = roster.free_seat_at(server.address_digest).is_some();
+            let has_former_seat = roster.former_seat(server).is_some();
+            (!has_seat_at_address, !has_former_seat, server.node)
         });
-        servers.iter().for_each(|server| roster.assign_seat(server, &held, mutants));
+        for server in &unseated {
+            roster.assign_seat(server, &held, mutants);
+        }
         roster
     }
 
@@ -108,8 +122,8 @@ impl Roster {
         mutants: Mutants,
     ) {
         let Some(index) = self.seat_of(node) else { return };
-        let is_replacement =
-            is_new(probe) || seating(probe, address_digests).is_some_and(|own| own.seat != index);
+        let changes_seat = seating(probe, address_digests).is_some_and(|own| own.seat != index);
+        let is_replacement = is_new(probe) || changes_seat;
         if mutated!(mutants, SameGeneration) && !is_replacement && !self.outdated.contains(node) {
             return;
         }
@@ -123,7 +137,7 @@ impl Roster {
     }
 
     pub(super) fn seat_of(&self, node: NodeId) -> Option<usize> {
-        self.occupants.iter().position(|occupants| *occupants == Some(node))
+        self.occupants.iter().position(|occupant| *occupant == Some(node))
     }
 
     /// What a raise or an admission records at this node.
@@ -134,54 +148,52 @@ impl Roster {
     /// The seating to store on a server that has lost its seat to another. It marks the seat as vacated, so
     /// that the server is not mistaken for an old dump after a restart.
     pub(super) fn vacated(&self, node: NodeId, probe: &Probe) -> Option<Seating> {
+        if !self.replaced.union(self.superseded).contains(node) {
+            return None;
+        }
         let seat = probe.seating.as_ref()?.seat;
         let mut roster = self.seats.clone();
         *roster.get_mut(seat)? = Seat::VACATED;
-        self.replaced.union(self.superseded).contains(node).then_some(Seating { seat, roster })
+        Some(Seating { seat, roster })
     }
 
-    /// Gives a server its recorded seat if it has the latest generation. Returns whether it did.
-    fn keep_seat(&mut self, server: &ProbedServer<'_>) -> bool {
-        let Some((seat, own)) = server.own.filter(|_| !server.has_vacated()) else { return false };
-        let keeps = self.is_free(seat) && own.generation == self.seats[seat].generation;
-        if keeps {
-            self.occupants[seat] = Some(server.node);
+    /// The seat that a server has recorded, if it is free and the server has its latest generation.
+    fn current_seat(&self, server: &ProbedServer<'_>) -> Option<usize> {
+        if server.has_vacated() {
+            return None;
         }
-        keeps
+        let (seat, recorded) = server.recorded?;
+        (self.is_free(seat) && recorded.generation == self.seats[seat].generation).then_some(seat)
     }
 
     /// Finds a seat for a server without the latest generation, or marks it as replaced. `held` marks the
     /// seats whose latest servers have responded.
     fn assign_seat(&mut self, server: &ProbedServer<'_>, held: &[bool], mutants: Mutants) {
-        let &ProbedServer { node, probe, address_digest, own, .. } = server;
+        let &ProbedServer { node, probe, address_digest, recorded, .. } = server;
+        let has_no_generation =
+            recorded.is_none_or(|(seat, recorded)| recorded.generation == 0 && held[seat]);
         // The server joined the cluster before seats were recorded.
-        let predates_seats = !is_new(probe)
-            && !server.has_vacated()
-            && own.is_none_or(|(seat, own)| own.generation == 0 && held[seat]);
-        let is_original =
-            |seat: &Seat| if server.votes() { seat.generation == 0 } else { seat.replacements() == 0 };
-        // A server may take any free seat if it is new, or if another listed server has its recorded seat. In
-        // that case the list names both, so neither replaces the other.
-        let may_move = is_new(probe) || own.is_some_and(|(seat, _)| held[seat]);
-        let seat = self
-            .free_seat_at(address_digest)
-            .or_else(|| self.former_seat(server))
-            .or_else(|| self.find_free_seat(|seat| predates_seats && is_original(seat)))
-            .or_else(|| Some(node.index()).filter(|seat| may_move && self.is_free(*seat)))
-            .or_else(|| self.find_free_seat(|_| may_move));
-        let Some(seat) = seat else {
+        let predates_seats = !is_new(probe) && !server.has_vacated() && has_no_generation;
+        let Some(seat) = self.choose_seat(server, held, predates_seats) else {
             self.replaced.insert(node);
             return;
         };
         self.occupants[seat] = Some(node);
         let latest = self.seats[seat];
+
         // Make a voter rejoin, unless it predates seats and is known to be its seat's original server. Once
         // any seat has a generation, a voter at an unknown address may be a server that was replaced.
         let is_known = latest.place == address_digest || self.seats.iter().all(|seat| seat.generation == 0);
-        if server.votes() && !(predates_seats && latest.generation == 0 && is_known) {
+        let is_original = predates_seats && latest.generation == 0 && is_known;
+        if server.votes() && !is_original {
             self.displaced.insert(node);
         }
-        let Some((_, own)) = own.filter(|(former, _)| *former == seat) else { return };
+
+        // The rest concerns a server that returns to its own seat.
+        let Some((recorded_seat, recorded)) = recorded else { return };
+        if recorded_seat != seat {
+            return;
+        }
         self.outdated.insert(node);
         if server.has_vacated() && latest.is_recent(probe.time) {
             self.deferred.insert(node);
@@ -192,19 +204,45 @@ impl Roster {
             server.is_same_process && probe.record.joining.is_none() && !mutated!(mutants, LostVoteIsRestart);
         if server.votes() || server.has_vacated() || has_kept_running {
             self.superseded.insert(node);
-        } else if latest.place != address_digest && latest.place != own.place {
+        } else if latest.place != address_digest && latest.place != recorded.place {
             self.moved.insert(node);
         }
+    }
+
+    /// The best free seat for a server without the latest generation, if it may take any.
+    fn choose_seat(&self, server: &ProbedServer<'_>, held: &[bool], predates_seats: bool) -> Option<usize> {
+        if let Some(seat) = self.free_seat_at(server.address_digest) {
+            return Some(seat);
+        }
+        if let Some(seat) = self.former_seat(server) {
+            return Some(seat);
+        }
+        let may_be_its_own =
+            |seat: &Seat| if server.votes() { seat.generation == 0 } else { seat.replacements() == 0 };
+        if predates_seats && let Some(seat) = self.find_free_seat(may_be_its_own) {
+            return Some(seat);
+        }
+        // A server may take any free seat if it is new, or if another listed server has its recorded seat. In
+        // that case the list names both, so neither replaces the other.
+        let may_move = is_new(server.probe) || server.recorded.is_some_and(|(seat, _)| held[seat]);
+        if !may_move {
+            return None;
+        }
+        let position = server.node.index();
+        if self.is_free(position) { Some(position) } else { self.find_free_seat(|_| true) }
     }
 
     /// The seat that a non-voter has recorded, if it may return to it: the seat's address is unchanged, or
     /// the record may be an old dump of the seat's latest server.
     fn former_seat(&self, server: &ProbedServer<'_>) -> Option<usize> {
-        let (seat, own) = server.own.filter(|(seat, _)| !server.votes() && self.is_free(*seat))?;
+        let (seat, recorded) = server.recorded?;
+        if server.votes() || !self.is_free(seat) {
+            return None;
+        }
         let latest = self.seats[seat];
-        let may_be_dump =
-            !server.has_vacated() && !server.is_same_process && own.replacements() >= latest.replacements();
-        (own.place == latest.place || may_be_dump).then_some(seat)
+        let was_replaced = recorded.replacements() < latest.replacements();
+        let may_be_dump = !server.has_vacated() && !server.is_same_process && !was_replaced;
+        (recorded.place == latest.place || may_be_dump).then_some(seat)
     }
 
     fn free_seat_at(&self, address_digest: u64) -> Option<usize> {
@@ -226,29 +264,34 @@ impl ProbedServer<'_> {
     }
 
     fn has_vacated(&self) -> bool {
-        !self.votes() && self.own.is_some_and(|(_, own)| own == Seat::VACATED)
+        !self.votes() && self.recorded.is_some_and(|(_, recorded)| recorded == Seat::VACATED)
     }
 }
 
 /// The greatest generation of each seat that any node knows.
 fn latest_seats(probes: &[Option<Probe>], address_digests: &[u64]) -> Vec<Seat> {
-    let known =
-        probes.iter().flatten().filter_map(|probe| Some(seating(probe, address_digests)?.roster.clone()));
-    let latest = known.reduce(|one, other| one.into_iter().zip(other).map(|(a, b)| a.max(b)).collect());
-    latest.unwrap_or_else(|| {
-        let mut seats: Vec<_> = address_digests
-            .iter()
-            .map(|&address_digest| Seat { generation: 0, place: address_digest })
-            .collect();
-        // If the cluster predates seats, sort them by address digest, so that concurrent rejoins
-        // agree on their order.
-        if !probes.iter().flatten().all(is_new) {
-            seats.sort_unstable();
+    let mut seatings = probes.iter().flatten().filter_map(|probe| seating(probe, address_digests));
+    if let Some(first) = seatings.next() {
+        let mut seats = first.roster.clone();
+        for seating in seatings {
+            for (latest, &seat) in seats.iter_mut().zip(&seating.roster) {
+                *latest = seat.max(*latest);
+            }
         }
-        seats
-    })
+        return seats;
+    }
+
+    // No node has recorded seats, so each address gets one.
+    let mut seats: Vec<_> = address_digests.iter().map(|&place| Seat { generation: 0, place }).collect();
+    // If the cluster predates seats, sort them by address digest, so that concurrent rejoins
+    // agree on their order.
+    if !probes.iter().flatten().all(is_new) {
+        seats.sort_unstable();
+    }
+    seats
 }
 
+/// The seating that a node has recorded, unless it is for a cluster of another size.
 fn seating<'a>(probe: &'a Probe, address_digests: &[u64]) -> Option<&'a Seating> {
     probe.seating.as_ref().filter(|known| known.roster.len() == address_digests.len())
 }

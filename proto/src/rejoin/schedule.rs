@@ -110,7 +110,10 @@ impl Schedule {
 
     /// The voters that a rejoin which begins at `began` may leave in their old epoch.
     pub fn stragglers(&self, began: Timestamp) -> NodeSet {
-        self.stragglers.filter(|(_, until)| began < *until).map_or(NodeSet::EMPTY, |(nodes, _)| nodes)
+        match self.stragglers {
+            Some((nodes, until)) if began < until => nodes,
+            _ => NodeSet::EMPTY,
+        }
     }
 
     /// Notes what the running rejoin has seen.
@@ -132,13 +135,15 @@ impl Schedule {
         now: Timestamp,
         jitter: impl FnOnce() -> f64,
     ) -> bool {
+        // Stragglers that this rejoin only skipped keep their deadline, or they would never be raised again.
         if stragglers != self.stragglers(began) {
             self.stragglers = Some((stragglers, now + RAISE_RETRY_DELAY));
         }
         if outcome.is_settled() {
             self.observe(Seen { availability: Availability::Ready, united: true, idle: false }, now);
             // Without a pause, every reply from a node that stays outside the epoch would start a rejoin.
-            self.not_before = (replaced || !stragglers.is_empty()).then(|| now + POLL);
+            let leaves_a_node_out = replaced || !stragglers.is_empty();
+            self.not_before = leaves_a_node_out.then(|| now + POLL);
             self.failures = 0;
         } else {
             self.not_before = Some(now + RETRY_BACKOFF.delay(self.failures, jitter()));
@@ -147,7 +152,11 @@ impl Schedule {
         }
         // An interrupted rejoin reveals nothing new about the nodes.
         self.stopped = matches!(outcome, JoinOutcome::Stopped { .. });
-        !self.stopped && self.outcome.replace(outcome) != Some(outcome)
+        if self.stopped {
+            return false;
+        }
+        let previous = self.outcome.replace(outcome);
+        previous != Some(outcome)
     }
 
     /// Whether the nodes have met the goal since a round began at `began`.
@@ -164,8 +173,8 @@ impl Schedule {
     /// rejoin can run now, if it is extending, or if the goal was met since its latest round `began`.
     /// Otherwise it waits for one, so that no acquisition waits out a quarantine.
     pub fn patience(&self, goal: Goal, began: Timestamp) -> u32 {
-        let is_due = self.last_availability.is_none_or(|(seen, _)| seen == RECOVERABLE_NOW);
-        if is_due || goal == Goal::Extend || self.meets(goal, began) { REJOIN_WAIT_TIMEOUTS } else { 1 }
+        let can_run_now = self.last_availability.is_none_or(|(seen, _)| seen == RECOVERABLE_NOW);
+        if can_run_now || goal == Goal::Extend || self.meets(goal, began) { REJOIN_WAIT_TIMEOUTS } else { 1 }
     }
 
     /// When a waiting caller should start another rejoin, if the last one was interrupted. An
@@ -173,7 +182,7 @@ impl Schedule {
     /// since its round `began`.
     pub fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
         let outdated = goal == Goal::Extend && self.last_availability.is_some_and(|(_, at)| at <= began);
-        self.not_before.filter(|_| self.stopped || outdated)
+        if self.stopped || outdated { self.not_before } else { None }
     }
 }
 

@@ -37,27 +37,33 @@ impl Seat {
     /// The value that a server stores for its own seat once it is known to have a successor.
     pub(super) const VACATED: Self = Self { generation: 0, place: 0 };
 
+    /// The clock in milliseconds at the admission, unless that clock was behind or unusable.
+    const fn strides(self) -> u64 {
+        self.generation / GENERATION_STRIDE
+    }
+
     pub(super) const fn replacements(self) -> u64 {
         self.generation % GENERATION_STRIDE
     }
 
     /// Whether this generation was chosen before `time`, in microseconds on the clock of the seat's server.
     pub(super) const fn precedes(self, time: u64) -> bool {
-        time / 1_000 < MAX_CLOCK_MS && self.generation / GENERATION_STRIDE < time / 1_000
+        let millis = time / 1_000;
+        millis < MAX_CLOCK_MS && self.strides() < millis
     }
 
     /// Whether this generation was chosen shortly before `time`, which is 0 if the clock cannot be read.
     pub(super) const fn is_recent(self, time: u64) -> bool {
-        time > 0 && (self.generation / GENERATION_STRIDE).abs_diff(time / 1_000) < RECLAIM_DELAY_MS
+        time > 0 && self.strides().abs_diff(time / 1_000) < RECLAIM_DELAY_MS
     }
 
     /// Returns the next generation. Any greater value would be safe. It is derived from the server's clock so
     /// that it also exceeds generations that abandoned runs left on silent nodes. Such a generation would
     /// otherwise revoke the server's vote when its node returns.
     pub(super) const fn next_generation(self, time: u64, is_replacement: bool) -> u64 {
-        let strides =
-            if self.precedes(time) { time / 1_000 } else { self.generation / GENERATION_STRIDE + 1 };
-        strides.saturating_mul(GENERATION_STRIDE).saturating_add(self.replacements() + is_replacement as u64)
+        let strides = if self.precedes(time) { time / 1_000 } else { self.strides() + 1 };
+        let replacements = self.replacements() + is_replacement as u64;
+        strides.saturating_mul(GENERATION_STRIDE).saturating_add(replacements)
     }
 }
 
@@ -80,13 +86,14 @@ impl FromStr for Seating {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let seat = |word: &str| {
+        let parse_seat = |word: &str| {
             let (generation, place) = word.split_once(':')?;
             Some(Seat { generation: generation.parse().ok()?, place: place.parse().ok()? })
         };
         let mut words = text.split(' ');
         let own = words.next().and_then(|word| word.parse().ok());
-        match (own, words.map(seat).collect::<Option<Vec<_>>>()) {
+        let roster: Option<Vec<_>> = words.map(parse_seat).collect();
+        match (own, roster) {
             (Some(seat), Some(roster)) if seat < roster.len() => Ok(Self { seat, roster }),
             _ => Err("a seating is an index followed by GENERATION:PLACE for each node"),
         }

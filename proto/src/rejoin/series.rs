@@ -47,12 +47,13 @@ impl Series {
         self.runs += 1;
         // Wait longer for other clients' runs after each interruption, so that one run can finish.
         settings.plan.courtesy *= self.interruptions + 1;
-        settings.previous = core::mem::replace(&mut self.previous, settings.plan.epoch);
+        settings.previous = self.previous;
+        self.previous = settings.plan.epoch;
     }
 
     /// What the earlier runs achieved, if this outcome only shows that nothing is left to do.
     pub fn confirmed_by(&self, outcome: JoinOutcome) -> Option<JoinOutcome> {
-        self.achieved.filter(|_| outcome == JoinOutcome::NotNeeded)
+        if outcome == JoinOutcome::NotNeeded { self.achieved } else { None }
     }
 
     /// Decides what follows an outcome for which [`confirmed_by`](Self::confirmed_by) returns `None`. The
@@ -72,8 +73,9 @@ impl Series {
                 self.achieved = Some(achieved);
                 // Count a run that admitted no node as an interruption, so that the series ends even if a
                 // voter keeps missing the new epoch.
-                let reunited = matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
-                self.interruptions = if reunited { self.interruptions + 1 } else { 0 };
+                let admitted_none =
+                    matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
+                self.interruptions = if admitted_none { self.interruptions + 1 } else { 0 };
                 if self.interruptions > MAX_INTERRUPTIONS || self.runs >= MAX_RUNS {
                     Sequel::Done(achieved)
                 } else {

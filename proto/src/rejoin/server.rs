@@ -35,7 +35,10 @@ impl Server {
     /// The milliseconds for which the lock key protects this owner's lease.
     pub fn protection(&self, owner: Owner) -> u64 {
         let protects = |value| value == owner || (value == Owner::CONFLICT && self.conflict.contains(owner));
-        self.state.lock.filter(|(value, _)| protects(*value)).map_or(0, |(_, remaining_ttl)| remaining_ttl)
+        match self.state.lock {
+            Some((value, remaining_ttl)) if protects(value) => remaining_ttl,
+            _ => 0,
+        }
     }
 
     /// Executes one operation on the lock.
@@ -62,23 +65,25 @@ impl Server {
         mutants: Mutants,
     ) -> Response {
         let is_lease = |entry: &Entry| matches!(entry.kind, Kind::Lease(_));
-        let before = self.state.record.epoch;
+        let epoch_before = self.state.record.epoch;
         let mut response = self.node.execute(command, page, mutants);
-        if self.state.record.epoch.is_some_and(|epoch| before != Some(epoch)) {
-            // An admission replaces the whole node record.
-            let kept = self.lineage.take().filter(|_| before.is_some());
-            self.lineage = lineage.or(kept);
+        let has_new_epoch = self.state.record.epoch.is_some_and(|epoch| epoch_before != Some(epoch));
+        // An admission replaces the whole node record. A raise without a lineage keeps the recorded one.
+        if has_new_epoch && (epoch_before.is_none() || lineage.is_some()) {
+            self.lineage = lineage;
         }
         match (command, &mut response) {
             (Command::Write { entries, .. }, Response::Written) => {
+                // The last lease entry has the key's value, and any before it list the owners.
                 if let Some(at) = entries.iter().rposition(is_lease) {
                     let is_conflict = entries[at].owner == Owner::CONFLICT;
                     self.conflict = if is_conflict { Owners::of(entries, at) } else { Owners::default() };
                 }
             }
             (_, Response::Page(page)) => {
-                if let Some(Entry { owner, remaining_ttl, .. }) = page.entries.pop_if(|entry| is_lease(entry))
-                {
+                // The lock key is the last entry of the index. Insert its list of owners before it.
+                let lease = page.entries.pop_if(|entry| is_lease(entry));
+                if let Some(Entry { owner, remaining_ttl, .. }) = lease {
                     page.entries.extend(self.conflict.entries(NAME, owner, remaining_ttl));
                 }
             }

@@ -71,48 +71,58 @@ impl Survey {
         // Also count as running a server that lost its vote without a restart, as when attaching a replica
         // changes its replication ID. If it was replaced, it must record that now, because after a restart it
         // would look like an old dump.
-        let is_unmarked = |probe: &Probe| {
-            probe.record.joining.is_none() && !probe.seating.as_ref().is_none_or(Seating::is_vacated)
-        };
-        let running = self.voters().union(same_process.intersection(self.nodes_where(is_unmarked)));
+        let unclaimed = self.nodes_where(|probe| probe.record.joining.is_none());
+        let seated =
+            self.nodes_where(|probe| probe.seating.as_ref().is_some_and(|seating| !seating.is_vacated()));
+        let running_without_vote = same_process.intersection(unclaimed).intersection(seated);
+        let running = self.voters().union(running_without_vote);
         // Some of these servers have no vote to revoke. They get the revocation because it makes
         // the host reconnect.
         let mut unseated = replaced.intersection(running).union(displaced).union(superseded);
-        // Without a quorum, a bootstrap follows. Exclude old servers, which would form a second cluster
-        // beside their successors.
-        if !quorum.is_reached_by(self.voters().without(replaced).len()) {
-            unseated = unseated
-                .union(outdated.intersection(self.nodes_where(|probe| probe.record.joining.is_none())));
+
+        if quorum.is_reached_by(self.voters().without(replaced).len()) {
+            self.roster.replaced = replaced.union(deferred);
+        } else {
+            // Without a quorum, a bootstrap follows. Exclude old servers, which would form a second cluster
+            // beside their successors.
+            unseated = unseated.union(outdated.intersection(unclaimed));
             if plan.start == Start::UnlessLost {
+                // Servers at old addresses are refused only if the other nodes cannot make a quorum.
                 let moved = if quorum.is_blocked_by(moved.len()) { moved } else { NodeSet::EMPTY };
                 self.roster.replaced = replaced.union(superseded).union(moved);
                 self.roster.displaced = displaced.without(superseded);
             }
-        } else {
-            self.roster.replaced = replaced.union(deferred);
         }
-        let revoke = |node: NodeId| {
-            let probe = self.probes[node.index()].as_ref()?;
+
+        let may_vacate = running.union(displaced);
+        for node in unseated.iter() {
+            let Some(probe) = &self.probes[node.index()] else { continue };
             let request = Request::Forget { from: probe.record.epoch.unwrap_or(0) };
-            let seating =
-                self.roster.vacated(node, probe).filter(|_| running.union(displaced).contains(node));
-            Some((node, Command::Join { request, seating }))
-        };
-        self.revocations = unseated.iter().filter_map(revoke).collect();
-        self.roster.replaced.iter().for_each(|node| self.probes[node.index()] = None);
+            let seating = if may_vacate.contains(node) { self.roster.vacated(node, probe) } else { None };
+            self.revocations.insert(node, Command::Join { request, seating });
+        }
+        // From here on a replaced server looks silent, so that it counts in no quorum.
+        for node in self.roster.replaced.iter() {
+            self.probes[node.index()] = None;
+        }
     }
 
     /// Whether the nodes can grant locks.
     pub fn availability(&self) -> Availability {
         if self.is_united() {
-            let mut waits: Vec<_> =
+            let mut quarantines: Vec<_> =
                 self.main_epoch_voters().iter().map(|node| self.remaining(node)).collect();
-            waits.sort_unstable();
-            return waits[self.settings.quorum.needed() - 1]
-                .map_or(Availability::Ready, Availability::Recovering);
+            // Locks are granted once a quorum has left its quarantine. `None` sorts first.
+            quarantines.sort_unstable();
+            return match quarantines[self.settings.quorum.needed() - 1] {
+                Some(quarantine) => Availability::Recovering(quarantine),
+                None => Availability::Ready,
+            };
         }
-        self.outcome_without_changes()
-            .map_or(Availability::Recovering(self.next_quarantine()), Availability::Blocked)
+        match self.outcome_without_changes() {
+            Some(outcome) => Availability::Blocked(outcome),
+            None => Availability::Recovering(self.next_quarantine()),
+        }
     }
 
     /// Whether a quorum votes in one epoch, so that leases can be extended.
@@ -139,11 +149,12 @@ impl Survey {
     /// evidence that the lock is not held (`R27`).
     pub fn may_lack_leases(&self, node: NodeId) -> bool {
         // Nodes that have never been bootstrapped have lost nothing, and can hold the locks of other clients.
-        let is_unused = self.nodes_where(|probe| probe.record.high.is_some()).is_empty()
-            && self.next_quarantine().is_zero();
-        let grants = self.voters().contains(node) && self.remaining(node).is_none();
-        let is_complete = grants || (is_unused && self.replaced().is_empty());
-        !is_complete && !mutated!(self.settings.plan.mutants, NonVoterRefutes)
+        let with_counters = self.nodes_where(|probe| probe.record.high.is_some());
+        let is_unused =
+            with_counters.is_empty() && self.next_quarantine().is_zero() && self.replaced().is_empty();
+        let grants_locks = self.voters().contains(node) && self.remaining(node).is_none();
+        let has_all_leases = grants_locks || is_unused;
+        !has_all_leases && !mutated!(self.settings.plan.mutants, NonVoterRefutes)
     }
 
     /// How long it takes until this node grants locks, if it rejoins now. `None` if it grants them, or did
@@ -186,77 +197,95 @@ impl Survey {
     /// The lineage of this voter's epoch, as far as the voter knows it.
     pub(super) fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let epoch = self.probes[node.index()].as_ref()?.record.epoch?;
-        let recorded = self.histories.get(&node).and_then(|history| history.lineage.clone());
-        Some(
-            recorded
-                .filter(|lineage| lineage.epoch == epoch)
-                .unwrap_or(Lineage { epoch, earlier: Vec::new() }),
-        )
+        let recorded = self.histories.get(&node).and_then(|history| history.lineage.as_ref());
+        match recorded {
+            Some(lineage) if lineage.epoch == epoch => Some(lineage.clone()),
+            // The lineage of another epoch says nothing about the predecessors of this one.
+            _ => Some(Lineage { epoch, earlier: Vec::new() }),
+        }
     }
 
     /// An existing epoch that all other voters can enter, and the raises that take them there.
     pub(super) fn catch_up(&self) -> Option<(Lineage, Commands)> {
         let voters = self.voters().without(self.settings.stragglers);
-        let mutants = self.settings.plan.mutants;
-        if !self.settings.quorum.is_reached_by(voters.len()) || mutated!(mutants, NoCatchUp) {
+        let has_quorum = self.settings.quorum.is_reached_by(voters.len());
+        if !has_quorum || mutated!(self.settings.plan.mutants, NoCatchUp) {
             return None;
         }
-        let probe = |node: NodeId| self.probes[node.index()].as_ref();
-        let towards = |ahead: NodeId| {
-            let lineage = self.lineage(ahead)?;
-            let raise = |node| {
-                let from = probe(node)?.record.epoch?;
-                let seating = match (&probe(node)?.seating, &probe(ahead)?.seating) {
-                    (None, None) => None,
-                    (Some(Seating { seat, roster: own }), Some(Seating { roster, .. }))
-                        if own.get(*seat)?.generation == roster.get(*seat)?.generation =>
-                    {
-                        Some(Seating { seat: *seat, roster: roster.clone() })
+        let candidates = voters.iter().filter_map(|ahead| self.catch_up_with(ahead, voters));
+        candidates.min_by_key(|(lineage, _)| lineage.epoch)
+    }
+
+    /// The lineage of the voter `ahead`, and the raises that take the other `voters` into its epoch. `None`
+    /// if one of them cannot enter that epoch, or all are in it.
+    fn catch_up_with(&self, ahead: NodeId, voters: NodeSet) -> Option<(Lineage, Commands)> {
+        let lineage = self.lineage(ahead)?;
+        let seating_ahead = &self.probes[ahead.index()].as_ref()?.seating;
+        let mut raises = Commands::new();
+        for node in voters.iter() {
+            let probe = self.probes[node.index()].as_ref()?;
+            let from = probe.record.epoch?;
+            if from == lineage.epoch {
+                continue;
+            }
+            // A voter enters an existing epoch only from that epoch's lineage (`R26`).
+            if !lineage.earlier.contains(&from) && !mutated!(self.settings.plan.mutants, CatchUpAnyEpoch) {
+                return None;
+            }
+            let seating = match (&probe.seating, seating_ahead) {
+                (None, None) => None,
+                (Some(own), Some(Seating { roster, .. })) => {
+                    // The epoch must know this server by its own generation (`R22`).
+                    if own.roster.get(own.seat)?.generation != roster.get(own.seat)?.generation {
+                        return None;
                     }
-                    _ => return None,
-                };
-                let command =
-                    Command::Join { request: Request::Raise { from, epoch: lineage.epoch }, seating };
-                (lineage.earlier.contains(&from) || mutated!(mutants, CatchUpAnyEpoch))
-                    .then_some((node, command))
+                    Some(Seating { seat: own.seat, roster: roster.clone() })
+                }
+                (Some(_), None) | (None, Some(_)) => return None,
             };
-            let behind =
-                voters.intersection(self.nodes_where(|probe| probe.record.epoch != Some(lineage.epoch)));
-            let raises: Commands = behind.iter().map(raise).collect::<Option<_>>()?;
-            (!raises.is_empty()).then_some((lineage, raises))
-        };
-        voters.iter().filter_map(towards).min_by_key(|(lineage, _)| lineage.epoch)
+            let request = Request::Raise { from, epoch: lineage.epoch };
+            raises.insert(node, Command::Join { request, seating });
+        }
+        (!raises.is_empty()).then_some((lineage, raises))
     }
 
     /// This node's probe, as a reply for the join.
     pub(super) fn reply(&self, node: NodeId) -> Option<Record> {
-        let probe = self.probes[node.index()].as_ref().filter(|_| !self.roster.displaced.contains(node));
-        probe.map(|probe| probe.record)
+        // A displaced voter must never be raised (`R22`), so the join sees it as silent.
+        if self.roster.displaced.contains(node) {
+            return None;
+        }
+        self.probes[node.index()].as_ref().map(|probe| probe.record)
     }
 
     /// The join sees a replaced server as unresponsive. Reports it as replaced instead, so that the operator
     /// is not advised to start it or to continue without it.
     pub(super) fn report_replaced(&self, outcome: JoinOutcome) -> JoinOutcome {
-        match (outcome, self.roster.replaced) {
-            (JoinOutcome::Unanswered { .. }, at) if !at.is_empty() => JoinOutcome::Replaced { at },
+        let replaced = self.roster.replaced;
+        match outcome {
+            JoinOutcome::Unanswered { .. } if !replaced.is_empty() => JoinOutcome::Replaced { at: replaced },
             _ => outcome,
         }
     }
 
     /// The outcome of a join that would end after its probes. `None` if it would change a node.
     fn outcome_without_changes(&self) -> Option<JoinOutcome> {
-        let (mut join, mut step): (Join, _) = (self.join(), Step::Ask(self.settings.quorum.all()));
+        let mut join: Join = self.join();
+        let mut step = Step::Ask(self.settings.quorum.all());
+        // Answer the join's probes from this survey, until it ends or sends another request.
         while let Step::Ask(nodes) = step
             && matches!(join.request(NodeId::new(0)), Request::Handshake { .. })
         {
             for node in nodes.iter() {
-                step = join.handle(node, self.reply(node)).unwrap_or(step);
+                if let Some(next) = join.handle(node, self.reply(node)) {
+                    step = next;
+                }
             }
         }
-        if let Step::Done(outcome) = step {
-            Some(self.report_replaced(outcome)).filter(|_| self.roster.displaced.is_empty())
-        } else {
-            None
+        match step {
+            // With a displaced voter, a run would first revoke its vote, which is a change.
+            Step::Done(outcome) if self.roster.displaced.is_empty() => Some(self.report_replaced(outcome)),
+            _ => None,
         }
     }
 
@@ -268,7 +297,12 @@ impl Survey {
             Some(epoch.wrapping_add(probe.progress))
         };
         let claims = self.probes.iter().flatten().filter_map(claim).reduce(u64::wrapping_add);
-        claims.or((self.voters() != self.main_epoch_voters()).then_some(0))
+        let epochs_differ = self.voters() != self.main_epoch_voters();
+        match claims {
+            Some(digest) => Some(digest),
+            None if epochs_differ => Some(0),
+            None => None,
+        }
     }
 
     pub(super) fn responded(&self) -> NodeSet {
@@ -287,13 +321,11 @@ impl Survey {
     /// The largest set of voters that share an epoch.
     fn main_epoch_voters(&self) -> NodeSet {
         let epochs = self.probes.iter().flatten().filter_map(|probe| probe.record.epoch);
-        let members =
+        let voters_in =
             |epoch| self.nodes_where(|probe| probe.record.epoch == Some(epoch)).intersection(self.voters());
-        epochs
-            .map(|epoch| (members(epoch), epoch))
-            .max_by_key(|(nodes, epoch)| (nodes.len(), *epoch))
-            .unwrap_or_default()
-            .0
+        // The epoch breaks ties, so that the order of a client's list does not.
+        let main_epoch = epochs.max_by_key(|&epoch| (voters_in(epoch).len(), epoch));
+        main_epoch.map_or(NodeSet::EMPTY, voters_in)
     }
 
     fn nodes_where(&self, test: impl Fn(&Probe) -> bool) -> NodeSet {

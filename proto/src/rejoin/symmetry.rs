@@ -49,7 +49,9 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
             .hash(state);
         survey.roster.hash_shared(state);
         (core::mem::discriminant(phase), join.is_some(), has_revoked, catch_up_epoch, lineage).hash(state);
-        join.iter().for_each(|join| join.hash_shared(state));
+        if let Some(join) = join {
+            join.hash_shared(state);
+        }
         match phase {
             Phase::Probing { start, round_trip, .. } => (start, round_trip).hash(state),
             Phase::Waiting(until) => until.hash(state),
@@ -64,17 +66,22 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
         (settings.places.get(at), settings.stragglers.contains(node), self.pending.contains(node))
             .hash(state);
         self.survey.roster.hash_node(node, state);
-        self.join.iter().for_each(|join| join.hash_node(node, state));
+        if let Some(join) = &self.join {
+            join.hash_node(node, state);
+        }
         // Hash the latest complete probe only for this mutant. Otherwise the join's state has all that later
         // steps need of it.
         if mutated!(settings.plan.mutants, CopyBeforeRaise) {
-            self.survey.probes.get(at).and_then(Option::as_ref).map(|probe| probe.record.epoch).hash(state);
+            let probe = self.survey.probes.get(at).and_then(Option::as_ref);
+            probe.map(|probe| probe.record.epoch).hash(state);
         }
         match &self.phase {
             Phase::Probing { probes, histories, nodes, .. } => {
                 let probe = probes.get(at).and_then(Option::as_ref);
                 (nodes.contains(node), probe.is_some(), histories.get(&node)).hash(state);
-                probe.into_iter().for_each(|probe| self.hash_probe(probe, state));
+                if let Some(probe) = probe {
+                    self.hash_probe(probe, state);
+                }
             }
             Phase::Transferring(transfer, postponed) => {
                 postponed.contains(node).hash(state);

@@ -74,7 +74,8 @@ impl Transfer {
     pub(super) fn new(
         quorum: Quorum,
         epoch: u64,
-        (sources, targets): (NodeSet, NodeSet),
+        sources: NodeSet,
+        targets: NodeSet,
         quarantine: u64,
         mutants: Mutants,
     ) -> Self {
@@ -107,6 +108,7 @@ impl Transfer {
         while self.tasks.is_empty() && !self.targets.is_empty() {
             let has_leases = self.source_leases.values().any(|leases| !leases.is_empty());
             match self.stage {
+                // With too few sources the copy could miss a lease, so no target may be admitted.
                 Stage::FirstRead if self.source_leases.len() < self.sources_needed() => {
                     self.targets = NodeSet::EMPTY
                 }
@@ -121,7 +123,8 @@ impl Transfer {
             return NodeSet::EMPTY;
         }
         // A target that has finished the stage gets empty writes, so that other rejoins still see progress.
-        self.tasks.keys().copied().collect::<NodeSet>().union(self.targets)
+        let unfinished: NodeSet = self.tasks.keys().copied().collect();
+        unfinished.union(self.targets)
     }
 
     pub(super) fn command(&self, node: NodeId) -> Command {
@@ -141,8 +144,8 @@ impl Transfer {
     pub(super) fn note(&mut self, node: NodeId, response: Response) {
         match (self.tasks.remove(&node), response) {
             (Some(Task::Read { mut found, .. }), Response::Page(page)) => {
-                let counts = self.is_bootstrap || !mutated!(self.mutants, QuarantineNotCopied);
-                if self.stage == Stage::FirstRead && self.sources.contains(node) && counts {
+                let copies_quarantine = self.is_bootstrap || !mutated!(self.mutants, QuarantineNotCopied);
+                if self.stage == Stage::FirstRead && self.sources.contains(node) && copies_quarantine {
                     self.quarantine = self.quarantine.max(page.quarantine);
                 }
                 for (at, &Entry { ref kind, owner, remaining_ttl }) in page.entries.iter().enumerate() {
@@ -152,14 +155,16 @@ impl Transfer {
                         }
                         Kind::Tombstone(_) if mutated!(self.mutants, TombstoneNotCopied) => {}
                         Kind::Tombstone(ending) => {
-                            let known = self.tombstones.entry(owner).or_insert((remaining_ttl, ending));
-                            known.0 = known.0.max(remaining_ttl);
+                            let (longest_ttl, _) =
+                                self.tombstones.entry(owner).or_insert((remaining_ttl, ending));
+                            *longest_ttl = remaining_ttl.max(*longest_ttl);
                         }
                     }
                 }
-                match page.next.filter(|_| !mutated!(self.mutants, FirstPageOnly)) {
-                    after @ Some(_) => drop(self.tasks.insert(node, Task::Read { after, found })),
-                    None => self.finish_read(node, found),
+                if page.next.is_some() && !mutated!(self.mutants, FirstPageOnly) {
+                    self.tasks.insert(node, Task::Read { after: page.next, found });
+                } else {
+                    self.finish_read(node, found);
                 }
             }
             (Some(Task::Write(mut entries)), Response::Written) => {
@@ -184,25 +189,32 @@ impl Transfer {
         if !self.sources.contains(node) {
             return;
         }
+        // Keep only the owners that every read of this source has shown, with the shortest TTL.
         let common_leases = self.source_leases.entry(node).or_insert_with(|| found.clone());
-        common_leases.retain(|name, key| {
-            let common =
-                found.get(name).and_then(|later| Some((key.0.intersection(&later.0)?, key.1.min(later.1))));
-            common.map(|common| *key = common).is_some()
+        common_leases.retain(|name, (owners, remaining_ttl)| {
+            let Some((found_owners, found_ttl)) = found.get(name) else { return false };
+            let Some(common_owners) = owners.intersection(found_owners) else { return false };
+            *owners = common_owners;
+            *remaining_ttl = (*remaining_ttl).min(*found_ttl);
+            true
         });
     }
 
     fn sources_needed(&self) -> usize {
-        match self.is_bootstrap {
-            true => self.quorum.nodes(),
-            false if mutated!(self.mutants, RaiseMinority) || mutated!(self.mutants, RaiseBeforeClaims) => 1,
-            false => self.quorum.spare() + 1,
+        if self.is_bootstrap {
+            self.quorum.nodes()
+        } else if mutated!(self.mutants, RaiseMinority) || mutated!(self.mutants, RaiseBeforeClaims) {
+            1
+        } else {
+            // Every quorum includes one of this many nodes.
+            self.quorum.spare() + 1
         }
     }
 
     fn read(&mut self, stage: Stage) {
         let task = |node| (node, Task::Read { after: None, found: Leases::new() });
-        (self.stage, self.tasks) = (stage, self.sources.union(self.targets).iter().map(task).collect());
+        self.stage = stage;
+        self.tasks = self.sources.union(self.targets).iter().map(task).collect();
     }
 
     fn write(&mut self, stage: Stage) {
@@ -212,83 +224,101 @@ impl Transfer {
         let copy = |entries: &mut Vec<Entry>, name: &str, (owners, remaining_ttl): &(Owners, u64)| {
             entries.extend(owners.entries(name, owners.value(), *remaining_ttl));
         };
-        let is_first = stage == Stage::Write;
+        let is_correction = stage != Stage::Write;
         let mut tasks = BTreeMap::new();
-        let mut next = stage;
+        let mut next_stage = stage;
         for node in self.targets.iter() {
             let mut entries = Vec::new();
             for (name, (owners, _)) in self.target_leases.get(&node).into_iter().flatten() {
-                match needed.get(name) {
-                    None => entries.push(Entry {
+                let Some(key @ (needed_owners, _)) = needed.get(name) else {
+                    // No owner can hold this lock, so delete the target's key.
+                    entries.push(Entry {
                         kind: Kind::Lease(name.clone()),
                         owner: owners.value(),
                         remaining_ttl: 0,
-                    }),
-                    Some(need) if owners.exceeds(&need.0) && !is_first => {
-                        copy(&mut entries, name, need);
-                        next = Stage::Write;
-                    }
-                    Some(_) => {}
+                    });
+                    continue;
+                };
+                if is_correction && owners.exceeds(needed_owners) {
+                    copy(&mut entries, name, key);
+                    // Setting a key can undo a release, so return to the stage that another read follows.
+                    next_stage = Stage::Write;
                 }
             }
-            if is_first {
-                needed.iter().for_each(|(name, need)| copy(&mut entries, name, need));
-                let tombstone = |(&owner, &(remaining_ttl, ending))| Entry {
-                    kind: Kind::Tombstone(ending),
-                    owner,
-                    remaining_ttl,
-                };
-                entries.extend(self.tombstones.iter().map(tombstone));
+            if !is_correction {
+                for (name, key) in &needed {
+                    copy(&mut entries, name, key);
+                }
+                for (&owner, &(remaining_ttl, ending)) in &self.tombstones {
+                    entries.push(Entry { kind: Kind::Tombstone(ending), owner, remaining_ttl });
+                }
             }
-            if !entries.is_empty() || (is_first && self.quarantine > 0) {
+            // Even a write without entries carries the quarantine.
+            let sets_quarantine = !is_correction && self.quarantine > 0;
+            if !entries.is_empty() || sets_quarantine {
                 tasks.insert(node, Task::Write(entries));
             }
         }
-        self.stage = next;
+        self.stage = next_stage;
         self.tasks = tasks;
     }
 
     /// The key that a target needs for this lock, if any.
     fn required_key(&self, name: &str) -> Option<(Owners, u64)> {
-        let rank = match self.is_bootstrap {
-            _ if mutated!(self.mutants, NoCopy) => return None,
-            true if mutated!(self.mutants, BootstrapPrunesByCount) => self.quorum.spare() + 1,
-            false if mutated!(self.mutants, OneAbsenceRefutes) => 1,
-            _ => self.sources_needed(),
+        if mutated!(self.mutants, NoCopy) {
+            return None;
+        }
+        // A lease cannot outlast the TTL of this rank among the sources, counted from the shortest.
+        let rank = if self.is_bootstrap && mutated!(self.mutants, BootstrapPrunesByCount) {
+            self.quorum.spare() + 1
+        } else if !self.is_bootstrap && mutated!(self.mutants, OneAbsenceRefutes) {
+            1
+        } else {
+            self.sources_needed()
         };
-        let values: Vec<_> = self.source_leases.values().map(|leases| leases.get(name)).collect();
-        let ttl_of = |owner| {
-            let remaining_ttl = |value: &Option<&(Owners, u64)>| {
-                value.filter(|(owners, _)| owners.contains(owner)).map_or(0, |key| key.1)
+        let source_keys: Vec<_> = self.source_leases.values().map(|leases| leases.get(name)).collect();
+        let owners: BTreeSet<_> =
+            source_keys.iter().flatten().flat_map(|(owners, _)| owners.iter()).collect();
+        let mut leases = Vec::new();
+        for owner in owners {
+            // Drop the owners that have a tombstone, except the conflict value. All locks share that value,
+            // so its tombstone may come from the break of another lock.
+            if owner != Owner::CONFLICT && self.tombstones.contains_key(&owner) {
+                continue;
+            }
+            let ttl_at_source = |key: &Option<&(Owners, u64)>| match key {
+                Some((owners, remaining_ttl)) if owners.contains(owner) => *remaining_ttl,
+                _ => 0,
             };
-            let mut ttls: Vec<_> = values.iter().map(remaining_ttl).collect();
+            let mut ttls: Vec<_> = source_keys.iter().map(ttl_at_source).collect();
             ttls.sort_unstable();
-            ttls[rank - 1]
-        };
-        let owners: BTreeSet<_> = values.iter().flatten().flat_map(|(owners, _)| owners.iter()).collect();
-        // Drop the owners that have a tombstone, except the conflict value. All locks share that value, so
-        // its tombstone may come from the break of another lock.
-        let alive = owners
-            .into_iter()
-            .filter(|owner| *owner == Owner::CONFLICT || !self.tombstones.contains_key(owner));
-        let mut leases: Vec<_> = alive
-            .map(|owner| (owner, ttl_of(owner)))
-            .filter(|(_, remaining_ttl)| *remaining_ttl > 0)
-            .collect();
+            let remaining_ttl = ttls[rank - 1];
+            if remaining_ttl > 0 {
+                leases.push((owner, remaining_ttl));
+            }
+        }
         if mutated!(self.mutants, ConflictPicksOne) {
             leases.truncate(1);
         }
         if mutated!(self.mutants, ConflictWithoutOwners) && leases.len() > 1 {
             leases.push((Owner::CONFLICT, 0));
         }
-        Owners::new(leases.iter().map(|lease| lease.0)).zip(leases.iter().map(|lease| lease.1).max())
+        // The owners share one key, which must outlast all their leases.
+        let owners = Owners::new(leases.iter().map(|&(owner, _)| owner))?;
+        let longest_ttl = leases.iter().map(|&(_, remaining_ttl)| remaining_ttl).max()?;
+        Some((owners, longest_ttl))
     }
 }
 
 /// Where the next write begins. It never splits the entries of one lock, which would shorten a list of
 /// owners.
 fn last_batch(entries: &[Entry]) -> usize {
-    let splits =
-        |at: &usize| matches!(entries[*at].kind, Kind::Lease(_)) && entries[at - 1].kind == entries[*at].kind;
-    (1..=entries.len().saturating_sub(WRITE_BATCH_SIZE)).rev().find(|at| !splits(at)).unwrap_or(0)
+    let splits_a_lock =
+        |at: usize| matches!(entries[at].kind, Kind::Lease(_)) && entries[at - 1].kind == entries[at].kind;
+    // Batches are taken from the end of the list, and grow backwards to the first entry of a lock.
+    let mut start = entries.len().saturating_sub(WRITE_BATCH_SIZE);
+    while start > 0 && splits_a_lock(start) {
+        start -= 1;
+    }
+    start
 }

@@ -49,8 +49,9 @@ impl FromStr for Owner {
     type Err = ParseOwnerError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let digits = text.len() == 32 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if !digits {
+        // `from_str_radix` alone would accept upper case and a plus sign.
+        let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        if text.len() != 32 || !text.bytes().all(is_digit) {
             return Err(ParseOwnerError);
         }
         u128::from_str_radix(text, 16).map(Self).map_err(|_| ParseOwnerError)

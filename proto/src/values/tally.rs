@@ -58,16 +58,16 @@ impl NodeSet {
 
     /// Adds a node. Returns whether it was absent.
     pub fn insert(&mut self, node: NodeId) -> bool {
-        let new = !self.contains(node);
+        let was_absent = !self.contains(node);
         self.0 |= 1 << node.0;
-        new
+        was_absent
     }
 
     /// Removes a node. Returns whether it was present.
     pub fn remove(&mut self, node: NodeId) -> bool {
-        let was = self.contains(node);
+        let was_present = self.contains(node);
         self.0 &= !(1 << node.0);
-        was
+        was_present
     }
 
     /// Whether the node is in the set.
@@ -107,7 +107,11 @@ impl NodeSet {
     pub fn iter(self) -> impl Iterator<Item = NodeId> {
         let mut rest = self;
         core::iter::from_fn(move || {
-            let node = (!rest.is_empty()).then(|| NodeId::new(rest.0.trailing_zeros() as usize))?;
+            if rest.is_empty() {
+                return None;
+            }
+            let node = NodeId::new(rest.0.trailing_zeros() as usize);
+            // Clear the lowest bit that is set.
             rest.0 &= rest.0 - 1;
             Some(node)
         })
@@ -117,9 +121,9 @@ impl NodeSet {
 impl FromIterator<NodeId> for NodeSet {
     fn from_iter<I: IntoIterator<Item = NodeId>>(nodes: I) -> Self {
         let mut set = Self::EMPTY;
-        nodes.into_iter().for_each(|node| {
+        for node in nodes {
             set.insert(node);
-        });
+        }
         set
     }
 }
@@ -127,8 +131,9 @@ impl FromIterator<NodeId> for NodeSet {
 impl fmt::Display for NodeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
-        for (i, node) in self.iter().enumerate() {
-            write!(f, "{}{node}", if i == 0 { "" } else { "," })?;
+        for (position, node) in self.iter().enumerate() {
+            let separator = if position == 0 { "" } else { "," };
+            write!(f, "{separator}{node}")?;
         }
         f.write_str("}")
     }

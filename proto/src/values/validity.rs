@@ -24,8 +24,10 @@ impl Ttl {
     /// A TTL of `span`, if it is a whole number of milliseconds within the bounds of
     /// [`Ttl::from_millis`].
     pub fn from_duration(span: Duration) -> Option<Self> {
-        let millis = u64::try_from(span.as_millis()).ok()?;
-        if !span.subsec_nanos().is_multiple_of(1_000_000) { None } else { Self::from_millis(millis) }
+        if !span.subsec_nanos().is_multiple_of(1_000_000) {
+            return None;
+        }
+        Self::from_millis(u64::try_from(span.as_millis()).ok()?)
     }
 
     /// The TTL in milliseconds.
@@ -78,9 +80,11 @@ impl Drift {
 
     /// The shortest TTL that leaves validity, in whole milliseconds.
     pub fn min_ttl(self) -> Duration {
-        let rate = 1.0 - f64::from(self.rate_ppm).min(999_999.0) / 1e6;
+        let valid_share = 1.0 - f64::from(self.rate_ppm).min(999_999.0) / 1e6;
+        // The margin of this TTL is as long as the TTL itself.
+        let break_even_millis = self.fixed.as_secs_f64() * 1e3 / valid_share;
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        Duration::from_millis((self.fixed.as_secs_f64() * 1e3 / rate).ceil() as u64 + 1)
+        Duration::from_millis(break_even_millis.ceil() as u64 + 1)
     }
 }
 

@@ -33,10 +33,11 @@ pub(super) fn release<S: Store>(
     store: &mut S,
     owner: Owner,
 ) -> Option<Result<Reply, Obstacle>> {
-    (mutant == Mutant::PlainDelete && store.is_signed_by(owner) == Ok(false)).then(|| {
+    if mutant == Mutant::PlainDelete && store.is_signed_by(owner) == Ok(false) {
         store.delete_lock();
-        Ok(Reply::Released)
-    })
+        return Some(Ok(Reply::Released));
+    }
+    None
 }
 
 pub(super) fn voting_epoch(mutant: Mutant, record: Record) -> Option<Option<u64>> {

@@ -18,8 +18,10 @@ pub(super) fn winning_vote<const MAX: usize>(
         Mutant::ConfirmMinority if confirmed > 0 => config.quorum.needed() - 1,
         Mutant::MajorityOfAnswers => (phase.votes().count() + phase.taken.len()) / 2 + 1,
         Mutant::NoWriteBack => {
-            let largest = phase.votes().max_by_key(|vote| vote.counter);
-            return Some(largest.filter(|_| config.quorum.is_reached_by(phase.votes().count())));
+            if !config.quorum.is_reached_by(phase.votes().count()) {
+                return Some(None);
+            }
+            return Some(phase.votes().max_by_key(|vote| vote.counter));
         }
         Mutant::NumbersMayDiffer
         | Mutant::EpochIgnored
@@ -48,7 +50,8 @@ pub(super) fn remaining_validity(
     match mutant {
         Mutant::NoElapsedCheck => Some(Some(validity_end(keys, config))),
         Mutant::ValidityFromEnd => {
-            Some(Some(config.valid_until(now, config.ttl)).filter(|until| now < *until))
+            let until = config.valid_until(now, config.ttl);
+            Some((now < until).then_some(until))
         }
         _ => None,
     }

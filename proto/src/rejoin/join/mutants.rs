@@ -11,8 +11,11 @@ pub(super) fn note_silence<const MAX: usize>(
     node: NodeId,
 ) -> Option<()> {
     let status = join.nodes[node.index()].as_mut()?;
-    (mutant == Mutant::UnheardRaiseCounts && join.phase == Phase::Raising)
-        .then(|| status.epoch = Some(join.plan.epoch))
+    if mutant == Mutant::UnheardRaiseCounts && join.phase == Phase::Raising {
+        status.epoch = Some(join.plan.epoch);
+        return Some(());
+    }
+    None
 }
 
 pub(super) fn is_phase_complete<const MAX: usize>(mutant: Mutant, join: &Join<MAX>) -> Option<bool> {
@@ -35,7 +38,8 @@ pub(super) fn after_probe<const MAX: usize>(
             None
         }
         Mutant::RaiseBeforeClaims if join.raised().is_empty() => {
-            join.quorum.is_reached_by(join.voters().len()).then(|| join.raise())
+            let has_quorum = join.quorum.is_reached_by(join.voters().len());
+            if has_quorum { Some(join.raise()) } else { None }
         }
         Mutant::RaiseBeforeClaims if non_voters.is_empty() => Some(join.raise()),
         Mutant::RaiseBeforeClaims => Some(join.claim(non_voters)),
