@@ -7,11 +7,16 @@ use redfence_proto::memory::{Edit, Operation, Put, Read, commit, fallback};
 
 use super::state::{Application, Mutant, NEITHER, State, UpdateModel, Write};
 
-pub(super) const CALLERS_TOKEN: u64 = 1;
+const CALLERS_TOKEN: u64 = 1;
 /// Stands for the token of another lock than the caller's, which the caller's successor does not fence.
 const UNRELATED_TOKEN: u64 = 3;
 
 impl UpdateModel {
+    /// The token of the lease whose successor must stop the update.
+    pub(super) fn guarding_token(self, own_token: Option<u64>) -> Option<u64> {
+        if self.has_callers_lease { Some(CALLERS_TOKEN) } else { own_token }
+    }
+
     fn sent_token(self, own_token: Option<u64>) -> Option<FencingToken> {
         let of_caller = self.has_callers_lease.then_some(CALLERS_TOKEN);
         let own = own_token.map(|token| if self.has_callers_lease { UNRELATED_TOKEN } else { token });

@@ -7,15 +7,10 @@ use redfence_proto::memory::update::{Bounds, Event, Step, Update};
 use redfence_proto::memory::{Operation, REMEMBERED_FOR};
 use stateright::{Model, Property};
 
+use super::properties;
 use super::state::{Action, BOTH, FIRST, Keys, Mutant, NEITHER, SECOND, State, UpdateModel, WINDOW, Write};
-use super::{client, properties};
 
 impl UpdateModel {
-    /// The token of the lease whose successor must stop the update.
-    fn guarding_token(self, own_token: Option<u64>) -> Option<u64> {
-        if self.has_callers_lease { Some(client::CALLERS_TOKEN) } else { own_token }
-    }
-
     fn faults(self, state: &State) -> impl Iterator<Item = Event> + use<> {
         let step = state.update.step();
         let is_request = matches!(step, Step::Read | Step::Write { .. } | Step::Verify);
