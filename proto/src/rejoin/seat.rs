@@ -37,7 +37,7 @@ impl Seat {
     /// The value that a server stores for its own seat once it is known to have a successor.
     pub(super) const VACATED: Self = Self { generation: 0, place: 0 };
 
-    /// The clock in milliseconds at the admission, unless that clock was behind or unusable.
+    /// The clock in milliseconds when the generation was chosen, unless that clock was behind or unusable.
     const fn strides(self) -> u64 {
         self.generation / GENERATION_STRIDE
     }

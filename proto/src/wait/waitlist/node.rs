@@ -82,7 +82,7 @@ pub fn enter<S: Store>(store: &mut S, member: &S::Member, ticket: Option<u64>) -
         give_turn(store, Some(member));
     }
     let Some(position) = store.position(member) else {
-        // The waiter has left the list because it got the turn.
+        // The waiter got the turn, or was dropped because it is not listening.
         return Standing { ticket, position: 0, obstacle: None };
     };
     let obstacle = match held_for {
