@@ -11,8 +11,8 @@
 //!
 //! A call made through [`Budget::idempotent`] or [`TaskQueue::idempotent`] stores its result in the
 //! same transaction as its effect. For [10 minutes](super::Idempotency::RETENTION), repeating the
-//! call in any process returns that result. A repeated claim reads its payload from the task, so the payload is empty
-//! once the task is completed or cancelled, or the claim was interrupted.
+//! call in any process returns that result. A repeated claim reads its payload from the task, so it fails with
+//! [`TaskError::Stale`] once the task is completed or cancelled, or the claim was interrupted.
 //!
 //! Refusals are stored too, as are empty claims without a [wait](TaskQueue::wait), so that a delayed first
 //! attempt cannot take effect after its repetition was refused. If a repetition fails because of the store,

@@ -201,7 +201,9 @@ impl Session {
         };
         if !take.renew.unwrap_or(take.claim_s.is_none()) {
             let claimed = queue.claim_in_detail(holder, ttl).await.map_err(task_refusal)?;
-            return Ok(claimed.map(|claimed| claim_json(&claimed.claim, claimed.attempt)));
+            let Some(claimed) = claimed else { return Ok(None) };
+            let claimed = claimed.with_payload().map_err(task_refusal)?;
+            return Ok(Some(claim_json(&claimed.claim, claimed.attempt)));
         }
         let guard = match self.queue_for_renewal(queue)?.acquire(holder, ttl).await {
             // This process was paused, and another worker took the task before the model received it.

@@ -250,8 +250,7 @@ class Tasks:
         at `None` drains its queue, unless `respect_backoff` is set.
 
         In a `with` block the claim is renewed, for at most `max_hold` seconds. A call that is repeated with
-        its `idempotency_key` extends the first claim; if that has ended, its `held` is false, and its payload can be
-        empty.
+        its `idempotency_key` extends the first claim; if that has ended, its `held` is false.
         """
         ms = milliseconds("lease", lease)
         poll = LongPoll(self.transport, wait, idempotency_key)
@@ -285,7 +284,7 @@ class Tasks:
             if answer.status_code != 204:
                 claimed = answer.json()
                 # The reply to the first send was lost, and its claim has ended since.
-                if claimed.get("ended") and not poll.has_callers_key:
+                if "payload" not in claimed and not poll.has_callers_key:
                     continue
                 return Claim(self, claimed, poll.sent, ms, max_hold)
             if not poll.continues():

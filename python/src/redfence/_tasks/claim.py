@@ -28,7 +28,7 @@ class ClaimGrant(Grant):
 
     def __init__(self, heartbeats: Heartbeats, queue: str, sent: float, ms: int, claimed: Mapping[str, Any]) -> None:
         self.task: str = claimed["task"]
-        self.payload: bytes = from_blob(claimed["payload"])
+        self._payload: bytes | None = from_blob(claimed["payload"]) if "payload" in claimed else None
         self.number: int = claimed["number"]
         """Rises with each claim of the task. Pass it to other systems that the work writes to."""
         self._attempt: int | None = claimed.get("attempt")
@@ -39,6 +39,13 @@ class ClaimGrant(Grant):
         answer = {"lease_id": claimed["lease_id"], "token": self.number, "backend_id": "", **validity}
         # No lock can have a name with this prefix.
         super().__init__(heartbeats, f"redfence:task/{queue}/{self.task}", sent, answer, renew=False)
+
+    @property
+    def payload(self) -> bytes:
+        """The task's payload. Raises `StaleClaim` for a repeated claim that has ended, if the task no longer has it."""
+        if self._payload is None:
+            raise StaleClaim(f"the repeated claim of {self.task!r} has ended, and its payload is gone")
+        return self._payload
 
     @property
     def attempt(self) -> int:

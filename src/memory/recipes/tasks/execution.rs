@@ -6,7 +6,7 @@ use tracing::Instrument;
 use super::super::keyed_call::KeyedCall;
 use super::super::local;
 use super::super::transaction::{self, Rejection};
-use super::record::ClaimAction;
+use super::record::{ClaimAction, Index};
 use super::request::{Outcome, Request};
 use super::{Claim, TaskError, TaskQueue};
 use crate::memory::{KeyedWrite, Put};
@@ -22,19 +22,9 @@ pub(super) enum Executed {
     Cancelled,
 }
 
-/// The payload of a claimed task. It is empty for any other outcome.
-#[derive(Default)]
-pub(super) struct Payload {
-    pub(super) bytes: Vec<u8>,
-    /// Whether the call repeats a claim that has ended since. The task may be gone, and its payload with it.
-    pub(super) has_claim_ended: bool,
-}
-
-impl Payload {
-    const fn of(bytes: Vec<u8>) -> Self {
-        Self { bytes, has_claim_ended: false }
-    }
-}
+/// The payload of a claimed task, and empty for any other outcome. `None` if the call repeats a claim that has ended,
+/// and the task no longer has that payload.
+pub(super) type Payload = Option<Vec<u8>>;
 
 impl TaskQueue {
     pub(super) async fn apply_action(&self, claim: &Claim, step: ClaimAction) -> Result<(), TaskError> {
@@ -146,7 +136,7 @@ impl TaskQueue {
             let rejection =
                 transaction::commit(&self.memory, receipt.as_slice(), &plan.writes, results).await;
             match rejection.map_err(TaskError::memory)? {
-                None => return Ok(Executed::Outcome(plan.outcome, Payload::of(plan.payload))),
+                None => return Ok(Executed::Outcome(plan.outcome, Some(plan.payload))),
                 Some(Rejection::Decided(_, recorded)) => {
                     return Box::pin(self.replay(keyed.expect("the call has a receipt"), &recorded)).await;
                 }
@@ -170,19 +160,18 @@ impl TaskQueue {
                 Executed::Outcome(outcome, payload)
             }
             Outcome::ClaimedWithPayload { task, number, attempt } => {
-                Executed::Outcome(Outcome::Claimed { task, number, attempt }, Payload::of(recorded_payload))
+                Executed::Outcome(Outcome::Claimed { task, number, attempt }, Some(recorded_payload))
             }
-            _ => Executed::Outcome(outcome, Payload::default()),
+            _ => Executed::Outcome(outcome, Some(Vec::new())),
         })
     }
 
     async fn payload_of_claim(&self, task: &str, number: u32) -> Result<Payload, TaskError> {
-        let (Some(record), _) = self.load(task).await? else {
-            return Ok(Payload { bytes: Vec::new(), has_claim_ended: true });
-        };
-        let has_claim_ended = !record.is_claimed_by(number);
+        let (Some(record), _) = self.load(task).await? else { return Ok(None) };
         // The numbers up to `start` can belong to a purged task of the same name, which had another payload.
-        let bytes = if number > record.start { record.payload } else { Vec::new() };
-        Ok(Payload { bytes, has_claim_ended })
+        if record.index == Index::Done || number <= record.start {
+            return Ok(None);
+        }
+        Ok(Some(record.payload))
     }
 }

@@ -22,8 +22,21 @@ pub struct Claimed {
     pub attempt: Option<u32>,
     /// How long the call has waited.
     pub waited: Duration,
-    /// Whether the call repeats a claim that has ended since. Its payload is then empty if the task is gone.
-    pub has_ended: bool,
+    /// Whether the call repeats a claim that has ended, and the task no longer has its payload.
+    pub is_payload_gone: bool,
+}
+
+impl Claimed {
+    /// Refuses a claim whose payload is gone, so that nobody works on an empty one.
+    ///
+    /// # Errors
+    /// [`TaskError::Stale`] for such a claim.
+    pub fn with_payload(self) -> Result<Self, TaskError> {
+        if self.is_payload_gone {
+            return Err(TaskError::Stale { task: self.claim.task, number: self.claim.number });
+        }
+        Ok(self)
+    }
 }
 
 impl TaskQueue {
@@ -59,7 +72,9 @@ impl TaskQueue {
         holder: &str,
         lease: Duration,
     ) -> Result<Option<(Claim, Duration)>, TaskError> {
-        Ok(self.claim_in_detail(holder, lease).await?.map(|claimed| (claimed.claim, claimed.waited)))
+        let Some(claimed) = self.claim_in_detail(holder, lease).await? else { return Ok(None) };
+        let Claimed { claim, waited, .. } = claimed.with_payload()?;
+        Ok(Some((claim, waited)))
     }
 
     #[doc(hidden)]
@@ -77,8 +92,9 @@ impl TaskQueue {
             let (outcome, payload) = self.call(request, &[]).await?;
             waiters.record(&self.name, clock.now(), outcome != Outcome::Unchanged);
             if let Outcome::Claimed { task, number, attempt } = outcome {
-                let claim = Claim { task, payload: payload.bytes, number };
-                return Ok(Some(Claimed { claim, attempt, waited, has_ended: payload.has_claim_ended }));
+                let is_payload_gone = payload.is_none();
+                let claim = Claim { task, payload: payload.unwrap_or_default(), number };
+                return Ok(Some(Claimed { claim, attempt, waited, is_payload_gone }));
             }
             if waited >= timeout {
                 break;

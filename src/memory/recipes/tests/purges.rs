@@ -77,20 +77,18 @@ async fn purged_tasks_leave_a_bounded_number_of_keys() {
 #[tokio::test(start_paused = true)]
 async fn a_repeated_claim_reads_its_payload_from_the_task_and_never_from_a_later_one() {
     let queue = TaskQueue::new(FaultyStore::new().memory(true), "q");
-    let repeat = async || {
-        let claimed = queue.idempotent("call").claim_in_detail("w", HOUR).await.unwrap().unwrap();
-        (claimed.claim.payload, claimed.has_ended)
-    };
+    let repeat = async || queue.idempotent("call").claim("w", HOUR).await;
     queue.add("t", b"first").await.unwrap();
-    let first = queue.idempotent("call").claim("w", HOUR).await.unwrap().unwrap();
-    assert_eq!(repeat().await, (b"first".to_vec(), false));
+    let first = repeat().await.unwrap().unwrap();
+    assert_eq!(repeat().await.unwrap().unwrap().payload, b"first");
     queue.give_back(&first).await.unwrap();
-    assert_eq!(repeat().await, (b"first".to_vec(), true));
+    assert_eq!(repeat().await.unwrap().unwrap().payload, b"first");
     queue.complete(&claim(&queue).await).await.unwrap();
+    assert!(matches!(repeat().await, Err(TaskError::Stale { .. })));
     assert_eq!(queue.purge(Duration::ZERO).await.unwrap().purged, 1);
-    assert_eq!(repeat().await, (Vec::new(), true));
+    assert!(matches!(repeat().await, Err(TaskError::Stale { .. })));
     queue.add("t", b"second").await.unwrap();
-    assert_eq!(repeat().await, (Vec::new(), true));
+    assert!(matches!(repeat().await, Err(TaskError::Stale { .. })));
 }
 
 #[tokio::test(start_paused = true)]

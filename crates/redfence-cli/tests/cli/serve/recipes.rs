@@ -53,8 +53,7 @@ fn every_call_returns_its_first_result_on_another_server() {
         if route.ends_with("/claim") && response.status == 200 {
             // The task is purged, and a receipt holds no payload.
             let mut ended = response.json();
-            ended["payload"] = json!("");
-            ended["ended"] = json!(true);
+            assert_eq!(ended.as_object_mut().unwrap().remove("payload"), Some(json!("p")));
             assert_eq!(repeated.json(), ended);
         } else {
             assert_eq!(repeated.bytes, response.bytes, "{route}");

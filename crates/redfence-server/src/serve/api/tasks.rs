@@ -76,7 +76,9 @@ pub(super) struct Wanted {
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Claimed {
     task: String,
-    payload: Blob,
+    /// Absent only if the call repeats a claim that has ended, and the task no longer has that payload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<Blob>,
     /// The claim number, which increases with each claim of this task's name, also after a purge. Pass it as a
     /// fencing token to the stores that the work writes to.
     number: u32,
@@ -91,9 +93,6 @@ pub(super) struct Claimed {
     /// Present with `wait_ms`: how long the request waited before `claim_ms` began.
     #[serde(skip_serializing_if = "Option::is_none")]
     elapsed_ms: Option<u64>,
-    /// Present if the call repeats a claim that has ended since. Do not work on it: `payload` can be empty.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ended: Option<bool>,
 }
 
 /// Identifies a claim by its task name and claim number.
@@ -331,13 +330,12 @@ pub(super) async fn claim(
     let claimed =
         queue.claim_in_detail(&holder, Duration::from_millis(claim_ms)).await.map_err(task_problem)?;
     Ok(match claimed {
-        Some(recipes::Claimed { claim, attempt, waited, has_ended, .. }) => {
+        Some(recipes::Claimed { claim, attempt, waited, is_payload_gone, .. }) => {
             let recipes::Claim { task, payload, number } = claim;
-            let ended = has_ended.then_some(true);
+            let payload = if is_payload_gone { None } else { Some(payload.into()) };
             let elapsed_ms = wait_ms.map(|_| millis(waited));
             let lease_id = lease.then(|| ClaimId::new(&name, &task, number, claim_ms).encode());
-            Json(Claimed { task, payload: payload.into(), number, attempt, lease_id, elapsed_ms, ended })
-                .into_response()
+            Json(Claimed { task, payload, number, attempt, lease_id, elapsed_ms }).into_response()
         }
         None => StatusCode::NO_CONTENT.into_response(),
     })
