@@ -22,6 +22,7 @@ pub(super) struct SharedPoll {
 
 struct Waiter {
     amount: u64,
+    has_idempotency_key: bool,
     wake: oneshot::Sender<()>,
 }
 
@@ -50,9 +51,9 @@ impl Waiters {
 
 impl SharedPoll {
     /// The receiver completes when `amount` seems to be available.
-    pub(super) fn wait_for(&self, amount: u64) -> oneshot::Receiver<()> {
+    pub(super) fn wait_for(&self, amount: u64, has_idempotency_key: bool) -> oneshot::Receiver<()> {
         let (wake, woken) = oneshot::channel();
-        self.waiting.lock().push_back(Waiter { amount, wake });
+        self.waiting.lock().push_back(Waiter { amount, has_idempotency_key, wake });
         woken
     }
 
@@ -69,6 +70,12 @@ impl SharedPoll {
             } else if waiter.wake.send(()).is_ok() {
                 available -= waiter.amount;
             }
+        }
+        // Another copy of an idempotent call may have reserved the amount. Only its receipt shows that, so such
+        // waiters read theirs in turn, one per poll.
+        let next = waiting.iter().position(|waiter| waiter.has_idempotency_key);
+        if let Some(waiter) = next.and_then(|index| waiting.remove(index)) {
+            let _ = waiter.wake.send(());
         }
     }
 

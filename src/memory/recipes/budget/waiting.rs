@@ -51,7 +51,7 @@ impl Budget {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                _ = poll.wait_for(amount) => {}
+                _ = poll.wait_for(amount, self.idempotency_key.is_some()) => {}
                 () = clock.sleep(timeout.saturating_sub(clock.now().since(started))) => {}
                 () = self.poll_for_all(&poll) => {}
             }

@@ -178,6 +178,21 @@ async fn a_waiter_sees_the_change_of_another_process_behind_a_larger_one_and_aft
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_waiter_returns_the_reservation_that_another_copy_of_its_call_has_made() {
+    let store = FaultyStore::new();
+    let budget = Budget::new(memory(&store), "b");
+    budget.open(0).await.unwrap();
+    let raise = async {
+        sleep(SECOND).await;
+        budget.open(5).await.unwrap();
+    };
+    let call = budget.idempotent("call");
+    let copy = || tokio::time::timeout(SECOND * 2, call.reserve_within(5, HOUR));
+    let (one, other, ()) = tokio::join!(copy(), copy(), raise);
+    assert_eq!(one.unwrap().unwrap(), other.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_poll_of_an_empty_queue_slows_down_across_waits() {
     let store = FaultyStore::new();
     let queue = TaskQueue::new(memory(&store), "q");
