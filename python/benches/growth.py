@@ -35,13 +35,14 @@ def main() -> None:
     cases: list[tuple[str, int, Callable[[int], float]]] = [
         ("A JSON value of N objects on SQLite: MiB of server memory", 68_000, partial(json_value, None)),
         ("N tasks of 1 MiB, claimed three times and purged: MiB left in Redis", 4, receipts),
-        ("`$in` with N IDs over N values: server CPU seconds", 6_000, long_filter),
+        ("`$in` with N IDs over N values on SQLite: seconds", 6_000, partial(long_filter, None)),
         ("N waiters for a budget: Redis commands", 60, budget_waiters),
         ("`lock_in_order` with N names: Python calls", 110, ordered_locks),
         ("`memory.query` of N values: Redis commands", 2_000, query_pages),
     ]
     for url in sys.argv[1:]:
-        cases.insert(1, ("The same on PostgreSQL", 68_000, partial(json_value, url)))
+        cases.append(("The JSON value on PostgreSQL: MiB of server memory", 68_000, partial(json_value, url)))
+        cases.append(("`$in` with N IDs over N values on PostgreSQL: seconds", 6_000, partial(long_filter, url)))
     print("| Case | N | At N | At 10 N | Ratio |\n|---|---|---|---|---|")
     for name, size, measure in cases:
         usual = measure(size)
@@ -73,13 +74,13 @@ def receipts(count: int) -> float:
         return (info("used_memory") - before) / MIB
 
 
-def long_filter(count: int) -> float:
-    with on_store(None) as rf:
+def long_filter(store: str | None, count: int) -> float:
+    with on_store(store) as rf:
         fill(rf, count)
-        before = cpu_seconds()
+        before = time.perf_counter()
         for _ in range(10):
             assert not rf.memory.query(filter={"id": {"$in": list(range(count, 2 * count))}})
-        return (cpu_seconds() - before) / 10
+        return (time.perf_counter() - before) / 10
 
 
 def budget_waiters(count: int) -> float:
@@ -144,11 +145,6 @@ def server_file(name: str) -> str:
 def peak_bytes() -> int:
     (kilobytes,) = re.findall(r"VmHWM:\s*(\d+)", server_file("status"))
     return int(kilobytes) * 1024
-
-
-def cpu_seconds() -> float:
-    user, system = server_file("stat").split()[13:15]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
 if __name__ == "__main__":

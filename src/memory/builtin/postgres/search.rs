@@ -229,9 +229,11 @@ impl SearchStatement {
             Predicate::OneOf { values, negated } => {
                 let values: Vec<_> =
                     values.into_iter().map(|value| escaped_json(value).to_string()).collect();
-                let operator = if negated { "<> ALL" } else { "= ANY" };
+                let test = if negated { "IS FALSE" } else { "IS TRUE" };
                 let values = self.bind(values, Type::TEXT_ARRAY);
-                format!("coalesce({field}, 'null') {operator} ((SELECT {values}::jsonb[])::jsonb[])")
+                // `= ANY` would scan the array for each row. This form is a hashed subplan: `IS` keeps the planner
+                // from making a join of it, and the inner subquery hides a size that it would refuse to hash.
+                format!("(coalesce({field}, 'null') IN (SELECT unnest((SELECT {values}::jsonb[])))) {test}")
             }
             Predicate::Compare { bound, ordering, inclusive } => {
                 let operator =
