@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use redfence::LockBuilder;
+use redfence::lock::Mode;
 use redfence::lock::{ByteStream, ConnectFuture, Connector, Incarnation};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
@@ -130,4 +131,19 @@ async fn verification_ignores_an_extension_that_no_replica_has() {
     assert!(service.primary.pttl("held") > 300_000, "the old primary has executed it");
     assert!(lease.verify().await.is_err());
     assert!(lease.remaining() <= Duration::from_secs(300));
+}
+
+/// `WAIT` covers only the writes of its own connection, so each extension must make one.
+#[live(multi_thread)]
+async fn an_extension_that_finds_a_longer_ttl_still_writes_before_it_waits_for_replicas() {
+    for mode in [Mode::Fenced, Mode::Classic] {
+        let service = ManagedRedis::start();
+        let builder = service.client("", "?wait=1").mode(mode).node_timeout(Duration::from_secs(1));
+        let locks = builder.build().expect("a lock");
+        let guard = locks.acquire_timeout("held", DEADLINE).await.expect("free");
+        guard.extend(Duration::from_secs(3000)).await.expect("held");
+        let before = service.primary.calls("set");
+        guard.extend(Duration::from_secs(1000)).await.expect("held");
+        assert_eq!(service.primary.calls("set"), before + 1, "{mode:?}");
+    }
 }

@@ -230,6 +230,8 @@ impl NodePipeline {
         let wrote_nothing =
             |(request, answer): (&Arc<SessionRequest>, &Answer)| match (answer.reply, request.ttl()) {
                 (Reply::Held { remaining_ttl, .. }, Some(ttl)) => remaining_ttl > ttl.as_millis(),
+                // The reply in classic mode does not tell.
+                (Reply::Extended, _) => true,
                 _ => false,
             };
         let writes = self.pipeline.first().is_extension()
