@@ -6,7 +6,7 @@
 //! any holder can be late, and the two locks never exclude each other. A holder computes each write
 //! from the version that it last read or wrote, and carries on after a refusal. A copy of its latest
 //! refused write stays in the network. Copies of applied writes are omitted, because the store answers
-//! them as replays (see [`writers`](crate::smaller::writers)). Reservations refuse only writers without a token,
+//! them as replays (see [`store`](crate::smaller::store)). Reservations refuse only writers without a token,
 //! and are omitted too.
 
 pub(crate) mod scenarios;
