@@ -421,7 +421,10 @@ mod tests {
         );
         assert!(trace.steps.iter().any(|step| step.fault && step.sentence.contains("clock steps")));
         let replies = trace.messages.iter().filter(|message| message.answer && message.arrives.is_some());
-        assert_eq!(replies.count(), 4, "two grants each");
+        let recipients: Vec<_> = replies.map(|message| message.to.as_str()).collect();
+        // Only node 0 has counted the first grant, so the second holder also writes its token back.
+        let expected = [["worker-0"; 2], ["worker-1"; 2], ["worker-1"; 2]].concat();
+        assert_eq!(recipients, expected, "two grants each, and two confirmations");
     }
 
     /// Every lane and step that the trace refers to exists, and time never decreases.
