@@ -2,6 +2,7 @@
 
 import ast
 import re
+import threading
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -11,6 +12,9 @@ from typing import Any
 import redfence
 
 ROOT = Path(__file__).parents[3]
+
+# In Python 3.11, `ast.parse` raises a `SystemError` if another thread is parsing too.
+PARSING = threading.Lock()
 
 
 def blocks(page: Path) -> list[str]:
@@ -44,7 +48,8 @@ def _compile(snippet: Snippet, is_async: bool) -> CodeType:
     text = next(block for block in blocks(ROOT / "docs/guides" / snippet.page) if snippet.passage in block)
     assert snippet.key in text and snippet.change in text, f"{snippet} does not match the page"
     text = text.replace(snippet.key, "key").replace(snippet.change, "change").replace("rf.lock(", "lock(")
-    module = ast.parse(text)
+    with PARSING:
+        module = ast.parse(text)
     text = "\n".join(statement for statement in map(ast.unparse, module.body) if not _is_frame(statement))
     if is_async:
         text = re.sub(r"rf\.memory\.|change\(", r"await \g<0>", text).replace("with ", "async with ")
