@@ -116,7 +116,9 @@ impl From<AcquireError> for Failure {
                 (Exit::Configuration, format!("pass --permits {theirs}; redfence list shows the holders"))
             }
             AcquireError::NotALock { .. } => {
-                (Exit::Configuration, "use another resource name, or a --prefix".to_owned())
+                let advice = "use another resource name, or a --prefix; but if redfence status RESOURCE \
+                              shows a holder, the lock has lost its TTL: run redfence break";
+                (Exit::Configuration, advice.to_owned())
             }
             AcquireError::Unusable { report, .. }
                 if report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Tls(_)))) > 0 =>

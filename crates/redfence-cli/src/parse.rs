@@ -27,14 +27,14 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a size with an optional unit.
+/// Parses a limit on a size, with an optional unit. Zero is refused, because users mean "no limit" by it.
 #[cfg(any(unix, feature = "serve"))]
 pub(crate) fn bytes(text: &str) -> Result<usize, String> {
     let size = text.trim().parse::<bytesize::ByteSize>().ok();
     // The parser saturates instead of reporting an overflow.
-    let count = size.map(|size| size.as_u64()).filter(|count| *count < u64::MAX);
+    let count = size.map(|size| size.as_u64()).filter(|count| (1..u64::MAX).contains(count));
     let bytes = count.and_then(|count| usize::try_from(count).ok());
-    bytes.ok_or_else(|| "use a number of bytes, or a size such as 16MiB".to_owned())
+    bytes.ok_or_else(|| "use a positive number of bytes, or a size such as 16MiB".to_owned())
 }
 
 /// Parses the URL of a store.

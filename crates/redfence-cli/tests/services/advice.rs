@@ -146,6 +146,18 @@ fn a_key_that_is_not_a_lock() {
     deployment.redfence("acquire users --timeout 30s --prefix locks:").expect(0);
 }
 
+#[live]
+fn a_lock_that_has_lost_its_ttl() {
+    let deployment = Deployment::start();
+    deployment.redfence("acquire r --ttl 1m --timeout 30s").expect(0);
+    for node in &deployment.nodes {
+        node.ask::<i64>(&["PERSIST", "r"]);
+    }
+    deployment.expect_advice("acquire r --timeout 30s", "has lost its TTL: run redfence break");
+    deployment.redfence("break r --yes").expect(0);
+    deployment.redfence("acquire r --timeout 30s").expect(0);
+}
+
 /// `docs/operations.md`: change the number of nodes.
 #[live]
 fn three_nodes_become_five() {

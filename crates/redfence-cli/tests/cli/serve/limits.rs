@@ -101,6 +101,7 @@ fn limits_accept_units_and_reject_what_cannot_work() {
     daemon.call("PUT", "/v1/memory/k", &[], &[0; 1024]).expect(200);
     daemon.call("PUT", "/v1/memory/k", &[], &[0; 1025]).expect_problem(413, "too_large");
     crate::redfence(&["serve", "--max-buffered", "1X"]).expect(2).expect_stderr("16MiB");
+    crate::redfence(&["serve", "--max-body", "0"]).expect(2).expect_stderr("positive number of bytes");
     crate::redfence(&["serve", "--max-ttl", "0s"]).expect(2).expect_stderr("at least 1ms");
 }
 
