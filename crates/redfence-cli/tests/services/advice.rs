@@ -154,7 +154,7 @@ fn a_lock_that_has_lost_its_ttl() {
         node.ask::<i64>(&["PERSIST", "r"]);
     }
     deployment.expect_advice("acquire r --timeout 30s", "has lost its TTL: run redfence break");
-    deployment.redfence("break r --yes").expect(0);
+    deployment.redfence("break r --yes --reason stuck").expect(0);
     deployment.redfence("acquire r --timeout 30s").expect(0);
 }
 
