@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -40,8 +41,11 @@ def test_a_query_in_key_order_skips_no_page_twice(rf, key, monkeypatch):
     assert offsets == [3, 0]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_a_json_value_on_postgresql_takes_a_few_times_its_size(tmp_path):
+@pytest.fixture
+def on_postgresql():
+    """A client, and a function that returns by how many bytes its server's peak memory has grown."""
+    if sys.platform != "linux":
+        pytest.skip("reads /proc")
     with ExitStack() as stack:
         store = Backend(stack, "postgres").store
         command = [binary(), "serve", "--embedded=3", "--listen=127.0.0.1:0", "--stop-with-stdin", f"--store={store}"]
@@ -54,9 +58,24 @@ def test_a_json_value_on_postgresql_takes_a_few_times_its_size(tmp_path):
 
         rf.memory.write("warm", 1)
         before = peak()
-        rf.memory.write("rows", {"id": 7, "rows": [{"id": 1, "ok": True}] * 100_000})
-        assert peak() - before < 15 * 2_000_000
-        assert [item.key for item in rf.memory.query(filter={"id": 7})] == ["rows"]
+        yield rf, lambda: peak() - before
+
+
+def test_a_json_value_on_postgresql_takes_a_few_times_its_size(on_postgresql):
+    rf, growth = on_postgresql
+    rf.memory.write("rows", {"id": 7, "rows": [{"id": 1, "ok": True}] * 100_000})
+    assert growth() < 15 * 2_000_000
+    assert [item.key for item in rf.memory.query(filter={"id": 7})] == ["rows"]
+
+
+def test_concurrent_large_values_on_postgresql_are_not_all_expanded_at_once(on_postgresql):
+    rf, growth = on_postgresql
+    size = 6_000_000
+    keys = [f"large/{number}" for number in range(8)]
+    with ThreadPoolExecutor(len(keys)) as pool:
+        list(pool.map(lambda key: rf.memory.write(key, {"key": key, "text": "x" * size}), keys))
+    assert growth() < 5 * size * len(keys)
+    assert [rf.memory.get(key)["key"] for key in keys] == keys
 
 
 def test_a_huge_input_is_refused_without_being_read(rf, tmp_path):

@@ -158,6 +158,30 @@ async fn wait_for_lock_waiters(admin: &tokio_postgres::Client, sessions: i64) {
     .await;
 }
 
+/// A connection keeps its buffers at their largest size.
+#[live(on = StoreKind::POSTGRES)]
+async fn a_connection_is_replaced_after_a_large_write_or_reply(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
+    let admin = admin_client(&fixture).await;
+    let last_login = async || -> String {
+        store.read("small", None).await.expect("a read");
+        let query = "SELECT max(backend_start)::text FROM pg_stat_activity
+                     WHERE datname = current_database() AND backend_type = 'client backend'";
+        admin.query_one(query, &[]).await.expect("a time").get(0)
+    };
+    let first = last_login().await;
+    assert_eq!(write(&*store, "small", set(b"x", 1)).await, applied(1));
+    assert_eq!(last_login().await, first);
+
+    assert_eq!(write(&*store, "large", set(&vec![b'x'; 3 << 20], 2)).await, applied(1));
+    let second = last_login().await;
+    assert_ne!(second, first);
+
+    store.read("large", None).await.expect("a read");
+    assert_ne!(last_login().await, second);
+}
+
 /// A writer has passed the check of the old back end and waits for its row. It must not write after the move.
 #[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_back_end_change_waits_for_writes_in_progress(kind: StoreKind) {

@@ -6,7 +6,7 @@ use tokio_postgres::types::{ToSql, Type};
 use super::columns::{get, words};
 use super::document::document;
 use super::fault::SideEffect;
-use super::transport::{Params, Transport};
+use super::transport::{Afterwards, LARGE_BYTES, Params, Transport};
 use crate::memory::builtin::batch::{PutKind, ValidatedCommit, ValidatedPut};
 use crate::memory::store::error::invalid;
 use crate::memory::{BackendId, Committed, StoreError};
@@ -83,6 +83,13 @@ pub(super) async fn commit(transport: &Transport, batch: &ValidatedCommit) -> Re
     if batch.bytes() > MAX_BYTES {
         return Err(invalid("a commit or import to PostgreSQL can have at most 300 MiB; split it"));
     }
+    let mut afterwards = Afterwards::Reuse;
+    let mut _permit = None;
+    // The three forms, and the driver's two copies of them, take about ten times a value's size.
+    if batch.bytes() > LARGE_BYTES {
+        afterwards = Afterwards::Close;
+        _permit = Some(transport.large_commit_permit(batch.extra_time()).await?);
+    }
     let keys = per_put(batch, |put| put.key.as_str());
     let components: Vec<f32> =
         batch.puts.iter().flat_map(|put| put.embeddings.iter().flatten().flatten()).copied().collect();
@@ -121,7 +128,9 @@ pub(super) async fn commit(transport: &Transport, batch: &ValidatedCommit) -> Re
         true => (COMPUTED_STATEMENT, [params, &computed.params()].concat()),
         false => (COMMIT_STATEMENT, params.to_vec()),
     };
-    let rows = transport.run(SideEffect::Change, &keys, batch.extra_time(), statement, &params).await?;
+    let rows = transport
+        .run_then(afterwards, SideEffect::Change, &keys, batch.extra_time(), statement, &params)
+        .await?;
     rows.first()
         .and_then(|row| outcome(row, batch))
         .ok_or_else(|| transport.unexpected_reply(SideEffect::Change))?

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use deadpool::managed::Object;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Error, Row};
@@ -27,8 +27,19 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many keys of one statement count towards the limit of connections per key.
 const MAX_LIMITED_KEYS: usize = 8;
 
+/// A connection's buffers never shrink, so it is closed after a commit or a reply above this size.
+pub(super) const LARGE_BYTES: usize = 2 << 20;
+
 /// A statement's parameters with their types, which saves the round trip that would prepare it.
 pub(super) type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
+
+/// What becomes of a connection after a statement that has succeeded.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Afterwards {
+    /// Returns it to the pool, unless the reply was large.
+    Reuse,
+    Close,
+}
 
 pub(super) struct Transport {
     pool: Pool,
@@ -39,6 +50,8 @@ pub(super) struct Transport {
     /// Keeps the writers of one blocked key from occupying the whole pool.
     key_semaphores: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     connections_per_key: usize,
+    /// Has one permit, which a large commit holds.
+    large_commit: Semaphore,
     /// Whether the application has set the timeout.
     has_explicit_timeout: bool,
     background_connect: Arc<Semaphore>,
@@ -66,6 +79,7 @@ impl Transport {
             timeout,
             lock_timeout_ms: (timeout.as_millis() * 3 / 4).clamp(1, i32::MAX as u128).to_string(),
             key_semaphores: Mutex::default(),
+            large_commit: Semaphore::new(1),
             has_explicit_timeout: options.timeout.is_some(),
             background_connect: Arc::new(Semaphore::new(1)),
             key_encoding: KeyEncoding::Verbatim,
@@ -98,6 +112,32 @@ impl Transport {
         statement: &str,
         params: Params<'_>,
     ) -> Result<Vec<Row>, StoreError> {
+        self.run_then(Afterwards::Reuse, effect, keys, extra_timeout, statement, params).await
+    }
+
+    /// Waits until the earlier large commits have ended, in order of arrival.
+    pub(super) async fn large_commit_permit(
+        &self,
+        extra_timeout: Duration,
+    ) -> Result<SemaphorePermit<'_>, StoreError> {
+        let limit = self.timeout.saturating_add(extra_timeout);
+        if let Ok(Ok(permit)) = tokio::time::timeout(limit, self.large_commit.acquire()).await {
+            return Ok(permit);
+        }
+        let problem = format!("other large writes did not end within {limit:?}");
+        Err(ErrorClass::Transient.into_store_error(self.store(), problem))
+    }
+
+    /// As [`run`](Self::run), which reuses the connection.
+    pub(super) async fn run_then(
+        &self,
+        afterwards: Afterwards,
+        effect: SideEffect,
+        keys: &[&str],
+        extra_timeout: Duration,
+        statement: &str,
+        params: Params<'_>,
+    ) -> Result<Vec<Row>, StoreError> {
         let (session, _permits) = self.checkout(keys).await?;
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
@@ -123,8 +163,8 @@ impl Transport {
             {
                 self.close_idle()
             }
-            Err(_) => {}
-            Ok(_) => drop(in_use.0.take()),
+            Ok(rows) if afterwards == Afterwards::Reuse && !is_large(rows) => drop(in_use.0.take()),
+            _ => {}
         }
         let error = match reply {
             Ok(rows) => return Ok(rows),
@@ -273,4 +313,8 @@ impl Transport {
         };
         keys.into_iter().map(semaphore).collect()
     }
+}
+
+fn is_large(rows: &[Row]) -> bool {
+    rows.iter().map(Row::raw_size_bytes).sum::<usize>() > LARGE_BYTES
 }
