@@ -15,6 +15,7 @@ import re
 import sys
 import tempfile
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -32,6 +33,8 @@ CLIENTS = 20
 
 
 def main() -> None:
+    # No other process uses these stores.
+    warnings.simplefilter("ignore", redfence.SharingWarning)
     cases: list[tuple[str, int, Callable[[int], float]]] = [
         ("A JSON value of N objects on SQLite: MiB of server memory", 68_000, partial(json_value, None)),
         ("N tasks of 1 MiB, claimed three times and purged: MiB left in Redis", 4, receipts),
