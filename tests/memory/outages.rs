@@ -238,6 +238,27 @@ async fn a_server_that_forgets_is_only_read_until_it_is_corrected(_: StoreKind) 
 }
 
 #[live(multi_thread, on = [StoreKind::Redis])]
+async fn a_server_that_loads_its_append_only_file_is_not_taken_for_one_that_forgets(_: StoreKind) {
+    // The delay is in microseconds for each command, so the server loads until the test removes it.
+    let server = Arc::new(Options::new().config("key-load-delay", "100").start());
+    server.ask::<()>(&["EVAL", "for _ = 1, 300000 do redis.call('INCR', 'filler') end", "0"]);
+    let store = open(&server.url()).await;
+    server.kill();
+    let restarting = Arc::clone(&server);
+    let restart = tokio::task::spawn_blocking(move || restarting.restart(Restart::KeepData));
+    let persistence = || server.try_ask::<String>(&["INFO", "persistence"]).unwrap_or_default();
+    eventually(DEADLINE, || persistence().contains("\nloading:1")).await;
+
+    let error = store.write("k", set(b"x", 1)).await.expect_err("the server is loading");
+    assert!(error.is_retryable(), "{error:?}");
+    assert!(format!("{error:?}").contains("loading"), "{error:?}");
+
+    server.ask::<()>(&["CONFIG", "SET", "key-load-delay", "0"]);
+    restart.await.expect("the server starts");
+    assert_write_resumes(&*store, 1).await;
+}
+
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn lost_data_is_reported(_: StoreKind) {
     let server = Options::new().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, FromRedisValue, InfoDict, RedisResult};
+use redis::{Cmd, ErrorKind, FromRedisValue, InfoDict, RedisResult, ServerErrorKind};
 
 use crate::memory::Finding;
 use crate::proto::connection::settings::Memory;
@@ -49,11 +49,17 @@ impl ServerSettings {
         )
         .await?;
         let evicts_values = info.as_deref().and_then(Memory::in_info).is_some_and(Memory::evicts_values);
-        Ok(Self {
+        let settings = Self {
             info: info.as_deref().map(InfoDict::new),
             config: config.unwrap_or_default(),
             evicts_values,
-        })
+        };
+        // While Redis loads its append-only file, it reports that it has none. It refuses every script until then.
+        if settings.differs("loading", "0") {
+            let loading = ErrorKind::Server(ServerErrorKind::BusyLoading);
+            return Err((loading, "Redis is loading the dataset in memory").into());
+        }
+        Ok(settings)
     }
 
     /// Whether another read could find a reason to refuse writes.
