@@ -23,12 +23,12 @@ pub(crate) enum SendMode {
     Replica,
 }
 
-/// The script prelude for [`SendMode::Prefixed`]. It also gives both servers the incarnation `a.b`, and a
-/// `SCAN` whose cursor is a position among the sorted keys.
+/// The script prelude for [`SendMode::Prefixed`]. It also gives both servers the incarnation `a.b`, a memory
+/// limit, and a `SCAN` whose cursor is a position among the sorted keys.
 const PREFIXED_PRELUDE: &str = "
 local function pcall(name, first, ...)
   if name == DENIED or first == 'other' then return {err = 'NOPERM'} end
-  if name == 'INFO' then return 'run_id:a master_replid:b' end
+  if name == 'INFO' then return 'run_id:a master_replid:b maxmemory:1 maxmemory_policy:volatile-lru' end
   if name == 'TIME' then return redis.pcall(name) end
   if name ~= 'SCAN' then return redis.pcall(name, first, ...) end
   local keys, last = redis.call('KEYS', '*'), first + select(2, ...)

@@ -128,6 +128,11 @@ fn corner_cases() -> Vec<Vec<Call>> {
             Call::restart(false),
             history(),
         ],
+        vec![Call::Script(
+            Script::Join,
+            SendMode::Prefixed(""),
+            words(&format!("1 {NODE_RECORD} upgrade history")),
+        )],
         vec![claim(), write(570_000), admit(), set("other", LEGACY_OWNER), scan(), read("PTTL")],
         vec![claim(), write(570_000), admit(), Call::command("DEL res"), read("PTTL")],
         vec![claim(), admit(), forget("1 _"), forget("0 1")],
