@@ -85,12 +85,21 @@ impl DistributedLock {
         }
     }
 
-    /// For the file tools and MCP: whether the nodes report within the node timeout that this lease has ended, which its
-    /// holder would learn only at its next extension. ZooKeeper cannot look a lease up.
+    /// What the nodes report about a lease, without a wait for slow ones. Its holder would learn of a loss only at
+    /// the next extension. ZooKeeper cannot look a lease up.
+    #[doc(hidden)]
+    pub async fn lease_status(&self, lease: &Lease) -> LeaseStatus {
+        if !self.capabilities().extend_by_owner {
+            return LeaseStatus::Unknown;
+        }
+        let check = self.inner.backend.check(lease.resource(), lease.owner(), Ttl::MIN, true);
+        Box::pin(check).await.0
+    }
+
+    /// Whether the [status](Self::lease_status) of the lease is that it has ended.
     #[doc(hidden)]
     pub async fn is_known_lost(&self, lease: &Lease) -> bool {
-        let check = self.inner.backend.check(lease.resource(), lease.owner(), Ttl::MIN, true);
-        self.capabilities().extend_by_owner && Box::pin(check).await.0 == LeaseStatus::Lost
+        self.lease_status(lease).await == LeaseStatus::Lost
     }
 }
 

@@ -163,8 +163,8 @@ impl Runner<'_> {
             // Resign even before a restart: a late extension may have saved the term whose command was
             // stopped.
             let released = candidate.resign().await;
-            if ended.was_held && released.is_some_and(|released| released.outcome == ReleaseOutcome::NotHeld)
-            {
+            let was_not_held = released.is_some_and(|released| released.outcome == ReleaseOutcome::NotHeld);
+            if was_not_held && ended.relies_on_release {
                 ended.report_break(self.args);
             }
             if !ended.can_restart {

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::DistributedLock;
-use redfence::lock::LostReason;
-use redfence::lock::MinHold;
 use redfence::lock::clock::Clock;
+use redfence::lock::{LeaseStatus, LostReason, MinHold};
 use redfence_proto::Timestamp;
 use rustix::process::Signal;
 
@@ -50,16 +49,22 @@ pub(super) struct RunOutcome {
     pub(super) gone: bool,
     /// The command was stopped only because the lock ended.
     pub(super) can_restart: bool,
-    /// No lease had expired when the command ended.
-    pub(super) was_held: bool,
+    /// A release that reports `NotHeld` counts as a break.
+    pub(super) relies_on_release: bool,
 }
 
 impl RunOutcome {
+    /// The command's exit code, if a break would replace it.
+    fn code_to_replace(&self, args: &RunArgs) -> Option<u8> {
+        match self.outcome {
+            Ok(Exit::Command(code)) if args.on_lost != OnLost::Ignore => Some(code),
+            _ => None,
+        }
+    }
+
     /// Replaces the command's exit code, because its lock was gone when it ended.
     pub(super) fn report_break(&mut self, args: &RunArgs) {
-        if let Ok(Exit::Command(code)) = self.outcome
-            && args.on_lost != OnLost::Ignore
-        {
+        if let Some(code) = self.code_to_replace(args) {
             let lock_name = &args.resource;
             let what =
                 format!("the lock on {lock_name:?} was lost before the command ended with exit code {code}");
@@ -129,20 +134,28 @@ impl Supervisor {
         };
         let is_lost = ended.as_ref().is_err_and(|failure| failure.exit == Exit::Lost);
         let can_restart = is_lost && !self.resign_requested && !self.max_hold_exceeded;
-        let was_held = self.guard.is_unexpired();
-        let mut ended = RunOutcome { outcome: ended, gone, can_restart, was_held };
+        let mut ended = RunOutcome { outcome: ended, gone, can_restart, relies_on_release: false };
         if !gone {
             self.guard.keep();
             return ended;
         }
+        let reports_break = self.guard.is_unexpired() && ended.code_to_replace(args).is_some();
         let is_kept = started && !self.interrupted && !hold.is_over(&self.guard, end);
-        let is_broken = is_kept && self.guard.is_known_lost(locks).await;
+        let status =
+            if reports_break || is_kept { self.guard.status(locks).await } else { LeaseStatus::Unknown };
+        let is_broken = status == LeaseStatus::Lost;
+        if is_broken && reports_break {
+            ended.report_break(args);
+        }
+        // The release decides only if the check did not: it also reports `NotHeld` for a valid lease if a node
+        // rejoins meanwhile (`R27`).
+        ended.relies_on_release = reports_break && status == LeaseStatus::Unknown;
         if is_kept && !is_broken {
             min_hold::finish(hold, self.guard, end, is_stored, self.stop_requested, signals).await;
             return ended;
         }
-        let is_broken = self.guard.release().await || is_broken;
-        if is_broken && was_held {
+        let was_not_held = self.guard.release().await;
+        if was_not_held && ended.relies_on_release {
             ended.report_break(args);
         }
         ended
