@@ -1,4 +1,4 @@
-// A renewed lock and a fenced update for Node.js 18 or later. Copy this file; docs/serve.md shows its use.
+// A renewed lock and a fenced update for Node.js 26 or later. Copy this file; docs/serve.md shows its use.
 
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -10,8 +10,11 @@ const DRIFT_ALLOWANCE = 0.16;
 
 /** An error response of the server. */
 export class Problem extends Error {
-  constructor(readonly body: { code: string; status: number; detail: string; version?: number }) {
+  readonly body: { code: string; status: number; detail: string; version?: number };
+
+  constructor(body: Problem["body"]) {
     super(`${body.code}: ${body.detail}`);
+    this.body = body;
   }
 }
 
@@ -34,25 +37,31 @@ type Grant = Validity & { lease_id: string; token: number; ttl_ms: number };
 type Entry = { value?: string; version?: number };
 
 export class Redfence {
-  constructor(private url: string, private headers: Record<string, string> = {}) {}
+  private readonly url: string;
+  private readonly headers: Record<string, string>;
+
+  constructor(url: string, headers: Record<string, string> = {}) {
+    this.url = url;
+    this.headers = headers;
+  }
 
   /**
    * Runs `work` under a lock that is renewed until the work ends. If it returns a new `Response` or a `ReadableStream`,
    * that is returned at once, and the lock lasts until the stream has ended.
    */
   withLock<T>(resource: string, work: (lease: Lease) => Promise<T>, { ttlMs = 10_000, waitMs = 60_000 } = {}) {
-    return new Promise<T>((resolve, reject) => {
-      const untilStreamEnds = async (lease: Lease) => {
-        const [result, copy] = copyStream(await work(lease));
-        if (copy) {
-          resolve(result);
-          // Reading the copy lets the work finish even if the caller's reader has gone.
-          await copy.pipeTo(new WritableStream(), { signal: lease.signal });
-        }
-        return result;
-      };
-      this.hold(resource, untilStreamEnds, ttlMs, waitMs).then(resolve, reject);
-    });
+    const { promise, resolve, reject } = Promise.withResolvers<T>();
+    const untilStreamEnds = async (lease: Lease) => {
+      const [result, copy] = copyStream(await work(lease));
+      if (copy) {
+        resolve(result);
+        // Reading the copy lets the work finish even if the caller's reader has gone.
+        await copy.pipeTo(new WritableStream(), { signal: lease.signal });
+      }
+      return result;
+    };
+    this.hold(resource, untilStreamEnds, ttlMs, waitMs).then(resolve, reject);
+    return promise;
   }
 
   /** Replaces a JSON value with `change(value)`. After any error except `UnknownOutcome`, nothing was written. */

@@ -13,33 +13,34 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from harness.programs import CHECKOUT
-from node_tools import MODULES, node_project
+from node_tools import MODULES, TSC, node_project
 from proxy import Proxy, _Handler, response
 from support import LIMIT, eventually
 
 import redfence
 from redfence.server import binary
 
-TSC = [MODULES / ".bin/tsc", "--strict", "--skipLibCheck", "--module", "node16", "--lib", "es2022"]
+TSC_OPTIONS = ["--noEmit", "--strict", "--skipLibCheck", "--allowImportingTsExtensions", "--types", "node"]
 SNIPPET = re.findall(r"```ts\n(.*?)```", (CHECKOUT / "docs/serve.md").read_text(), re.DOTALL)[0]
 
 
 def test_the_guide_runs(rig):
     documented = "http://127.0.0.1:7420"
-    program = (rig.project / "main.mjs").read_text()
+    program = (rig.project / "main.mts").read_text()
     assert documented in program
-    printed = run(rig.project, "node", "--input-type=module", "--eval", program.replace(documented, rig.proxy.url))
+    (rig.project / "guide.mts").write_text(program.replace(documented, rig.proxy.url))
+    printed = run(rig.project, "node", "guide.mts")
     assert printed == "[ 'step 1' ]\n" and printed in SNIPPET
     assert rig.rf.memory.get("threads/42") == ["step 1"]
 
 
 def test_the_guide_and_the_generated_types_pass_the_type_checker(rig):
     run(rig.project, MODULES / ".bin/openapi-typescript", f"{rig.proxy.url}/openapi.json", "--output", "api.d.mts")
-    run(rig.project, *TSC, "--noEmit", "generated_types.mts", "main.mts")
+    run(rig.project, TSC, *TSC_OPTIONS, "generated_types.mts", "main.mts")
 
 
 STREAMED_TURNS = """
-import { Redfence } from "./redfence.mjs";
+import { Redfence } from "./redfence.mts";
 
 const rf = new Redfence(process.argv[1]);
 async function turn(name, wrap, read) {
@@ -163,7 +164,6 @@ def project(tmp_path_factory):
     folder = node_project(tmp_path_factory.mktemp("project"))
     shutil.copy(CHECKOUT / "examples/node/redfence.mts", folder)
     (folder / "main.mts").write_text(SNIPPET)
-    run(folder, *TSC, "--noCheck", "--noResolve", "main.mts", "redfence.mts")
     return folder
 
 

@@ -3,7 +3,7 @@
 
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Redfence, UnknownOutcome } from "./redfence.mjs";
+import { Redfence, UnknownOutcome } from "./redfence.mts";
 
 const [url, options] = process.argv.slice(2);
 const rf = new Redfence(url);
