@@ -2,7 +2,7 @@
 #
 #   docker build -t redfence .
 #   docker build -t redfence --build-arg FEATURES=etcd,zookeeper .    with the other back ends
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 ARG FEATURES=""
 # Only the etcd client needs protoc and its files. The image has the C compiler that builds SQLite and Lua.
 RUN if [ -n "$FEATURES" ]; then \

@@ -9,7 +9,7 @@ use redfence::node::EmbeddedCluster;
 use redfence::{AcquireError, DistributedLock, RunError};
 
 /// Longer than the machines' start times differ, and shorter than the period of the schedule.
-const MIN_HOLD: Duration = Duration::from_secs(600);
+const MIN_HOLD: Duration = Duration::from_mins(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {

@@ -1,5 +1,5 @@
-//! Reads configuration files, and cuts text between
-//! characters. Shared with the server and the CLI; not part of the stable API.
+//! Reads configuration files, and abridges text for messages. Shared with the server and the CLI; not part of the
+//! stable API.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,24 +8,14 @@ use std::path::Path;
 /// A larger file is the wrong file, or a device that never ends.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// The last character boundary at or before `index`, as Rust 1.91's `str::floor_char_boundary`.
-pub fn floor_char_boundary(text: &str, index: usize) -> usize {
-    (0..=index.min(text.len())).rfind(|index| text.is_char_boundary(*index)).unwrap_or(0)
-}
-
-/// The first character boundary at or after `index`, or the end of the text.
-pub fn ceil_char_boundary(text: &str, index: usize) -> usize {
-    (index..text.len()).find(|index| text.is_char_boundary(*index)).unwrap_or(text.len())
-}
-
 /// Leaves out the middle of a text of over 4 KiB, so that a message does not repeat an oversized input.
 pub fn abridged(text: &str) -> String {
     const END_BYTES: usize = 2 << 10;
     if text.len() <= 2 * END_BYTES {
         return text.to_owned();
     }
-    let head = &text[..floor_char_boundary(text, END_BYTES)];
-    let tail = &text[ceil_char_boundary(text, text.len() - END_BYTES)..];
+    let head = &text[..text.floor_char_boundary(END_BYTES)];
+    let tail = &text[text.ceil_char_boundary(text.len() - END_BYTES)..];
     format!("{head}...{tail}")
 }
 
@@ -69,14 +59,6 @@ fn invalid(why: String) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_index_moves_to_the_nearest_boundary_on_its_side() {
-        let boundaries =
-            |find: fn(&str, usize) -> usize| [0, 1, 2, 3, 4, usize::MAX].map(|at| find("a€", at));
-        assert_eq!(boundaries(floor_char_boundary), [0, 1, 1, 1, 4, 4]);
-        assert_eq!(boundaries(ceil_char_boundary), [0, 1, 4, 4, 4, 4]);
-    }
 
     #[test]
     fn byte_order_marks_and_line_endings_do_not_change_the_text() {

@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The chaos tests create network namespaces, and several tests leave processes for init to reap.
       # With 1 GiB free in /dev/shm, the test servers keep their data there, and never wait for the disk.
       options: --privileged --init --shm-size=2g
@@ -31,13 +31,15 @@ jobs:
       - uses: actions/checkout@v6
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with: {node-version: "26"}
       # .ci/run keeps the compiled dependencies in the first folder.
       - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/redfence
             /usr/local/cargo/registry
-          key: gate-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          key: gate-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
 
@@ -58,6 +60,7 @@ jobs:
         with:
           path: ~/.cargo/registry
           key: registry-${{ matrix.system }}-${{ hashFiles('Cargo.lock') }}
+      - run: rustup default 1.100
       - run: scripts/readme
 
   compose:

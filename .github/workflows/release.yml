@@ -37,7 +37,7 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.12"}
-      - run: rustup target add ${{ matrix.target }}
+      - run: rustup default 1.100 && rustup target add ${{ matrix.target }}
       - run: python scripts/release.py ${TAG:+--tag "$TAG"} --target ${{ matrix.target }}
         env:
           TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}

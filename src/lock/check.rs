@@ -31,13 +31,13 @@ pub(super) enum MaxHold {
 }
 
 /// The longest node timeout.
-pub(super) const HOUR: Duration = Duration::from_secs(3600);
+pub(super) const HOUR: Duration = Duration::from_hours(1);
 
 /// The longest maximum hold.
-pub(super) const YEAR: Duration = Duration::from_secs(24 * 365 * 3600);
+pub(super) const YEAR: Duration = Duration::from_hours(24 * 365);
 
 /// A thousand years, which still fits a timestamp.
-const ENDLESS: Duration = Duration::from_secs(24 * 365 * 1000 * 3600);
+const ENDLESS: Duration = Duration::from_hours(24 * 365 * 1000);
 
 /// Fails unless `given` is between one millisecond and `max`.
 pub(super) fn in_range(what: &'static str, given: Duration, max: Duration) -> Result<(), ConfigError> {

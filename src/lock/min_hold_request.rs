@@ -13,7 +13,7 @@ use crate::proto::Timestamp;
 use crate::proto::redlock::LostReason;
 
 /// The longest minimum hold. With its slack added, it still fits the longest TTL.
-const MAX_SPAN: Duration = Duration::from_secs(24 * 24 * 3600);
+const MAX_SPAN: Duration = Duration::from_hours(24 * 24);
 
 /// A request with a minimum hold. [`LockRequest::min_hold`] returns it.
 #[derive(Clone, Debug)]

@@ -169,8 +169,8 @@ impl Model for Redlock {
                 Stage::Writing(_) if state.reaches_store(id) => actions.push(Action::Write(id)),
                 _ => {}
             }
-            for node in 0..NODES {
-                if !client.requests[node].is_empty() && state.reaches_node(id, node) {
+            for (node, requests) in client.requests.iter().enumerate() {
+                if !requests.is_empty() && state.reaches_node(id, node) {
                     actions.push(Action::Request { client: id, node });
                 }
             }

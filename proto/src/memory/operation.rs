@@ -21,7 +21,7 @@ pub const REMEMBERED: usize = 1024;
 ///
 /// It may drop an older one at any time. The refusal of a write that was first sent longer ago
 /// therefore does not prove that the write was never applied.
-pub const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
+pub const REMEMBERED_FOR: Duration = Duration::from_hours(1);
 
 /// The operation IDs of the latest applied writes, and the versions that they created.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

@@ -16,7 +16,7 @@ use crate::memory::{
 };
 
 const MAX_RECEIPT_BYTES: usize = 1024;
-const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
+const MAX_TTL: Duration = Duration::from_hours(36_525 * 24);
 
 #[derive(Clone)]
 pub(in crate::memory) struct ValidatedCommit {

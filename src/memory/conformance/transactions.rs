@@ -9,7 +9,7 @@ use crate::memory::{
     Committed, Entry, Expiry, Fetch, Put, Query, RESERVED, Read, Store, StoreError, new_operation,
 };
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// Long enough for a store's clock to advance.
 const TICK: Duration = Duration::from_millis(20);
 

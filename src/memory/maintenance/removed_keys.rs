@@ -139,7 +139,7 @@ async fn forget_noted(store: &dyn Store, note: &Entry, report: &mut Report) -> R
 /// The time on the store's clock, which also dates the notes. Runs may start on different machines.
 async fn store_time(store: &dyn Store) -> Result<SystemTime, StoreError> {
     let key = format!("{RESERVED}removed-keys/clock");
-    let put = Put::set(&key, b"").expiry(Expiry::After(Duration::from_secs(3600)));
+    let put = Put::set(&key, b"").expiry(Expiry::After(Duration::from_hours(1)));
     store.commit(&[put], new_operation()).await?;
     match store.fetch(&key, Fetch::default()).await? {
         Read::Value { value: entry, .. } => written_at(&entry),

@@ -12,7 +12,7 @@ use redfence_proto::memory::receipt::{self as rules, Attempt, Status};
 use crate::memory::{Committed, Expiry, Operation, Put, Store, StoreError, new_operation};
 
 /// How long a receipt is kept.
-pub(in crate::memory) const RETENTION: Duration = Duration::from_secs(10 * 60);
+pub(in crate::memory) const RETENTION: Duration = Duration::from_mins(10);
 
 /// No key reaches this version, so a write that expects it changes nothing. The store reports a replay if the
 /// operation was applied earlier, and a conflict otherwise.

@@ -59,7 +59,7 @@ fn keys_match(identity: &CertifiedKey) -> Option<bool> {
         Err(Error::InconsistentKeys(_)) => Some(false),
         // rustls parses neither version 1 nor an unknown critical extension.
         Err(_) => {
-            let certified = parse(identity.cert.first()?)?.subject_public_key_info.to_der().ok()?;
+            let certified = parse(identity.cert.first()?)?.subject_public_key_info().to_der().ok()?;
             Some(identity.key.public_key()?.as_ref() == certified)
         }
     }
@@ -71,7 +71,7 @@ fn add_intermediates(
     mut authorities: Vec<CertificateDer<'static>>,
 ) {
     while let Some(last) = chain.last().and_then(parse) {
-        let is_issuer = |it: TbsCertificate| it.subject == last.issuer && it.subject != it.issuer;
+        let is_issuer = |it: TbsCertificate| it.subject() == last.issuer() && it.subject() != it.issuer();
         let before = chain.len();
         chain.extend(authorities.extract_if(.., |it| parse(it).is_some_and(is_issuer)));
         if chain.len() == before {
@@ -81,22 +81,32 @@ fn add_intermediates(
 }
 
 fn parse(certificate: &CertificateDer<'_>) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(certificate).ok()?.tbs_certificate)
+    Some(Certificate::from_der(certificate).ok()?.tbs_certificate().clone())
 }
 
 #[cfg(test)]
 mod tests {
     use redfence_testing::{Certificates, Issued};
+    use x509_cert::der::{Any, Tagged};
 
     use super::*;
     use crate::net::tls::{Client, Tls};
 
+    /// Removes the tagged fields, which are the version and the extensions. The signature is not updated.
+    fn as_version_1(certificate: &[u8]) -> Vec<u8> {
+        let mut parts = Vec::<Any>::from_der(certificate).unwrap();
+        let mut fields: Vec<Any> = parts[0].decode_as().unwrap();
+        fields.retain(|field| !field.tag().is_context_specific());
+        parts[0] = Any::encode_from(&fields).unwrap();
+        let old = parts.to_der().unwrap();
+        assert_eq!(Certificate::from_der(&old).unwrap().tbs_certificate().version(), x509_cert::Version::V1);
+        old
+    }
+
     #[test]
     fn version_1_is_accepted_only_with_its_own_key() {
         let [own, other] = [(); 2].map(|()| Issued::authority("client", &[]));
-        let mut old = Certificate::from_der(&own.der).unwrap();
-        (old.tbs_certificate.version, old.tbs_certificate.extensions) = (x509_cert::Version::V1, None);
-        for der in [old.to_der().unwrap(), own.der.clone()] {
+        for der in [as_version_1(&own.der), own.der.clone()] {
             let with = |key: &Issued| certified(vec![der.clone().into()], &key.key_der(), Vec::new());
             with(&own).unwrap();
             assert!(with(&other).unwrap_err().contains("does not match"));

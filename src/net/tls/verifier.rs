@@ -148,7 +148,7 @@ impl ServerCertVerifier for Verifier {
         let key = match ParsedCertificate::try_from(certificate) {
             Ok(parsed) => parsed.subject_public_key_info(),
             // rustls does not parse version 1, which `openssl x509 -req` wrote until OpenSSL 3.2.
-            Err(error) => parse(certificate)?.subject_public_key_info.to_der().or(Err(error))?.into(),
+            Err(error) => parse(certificate)?.subject_public_key_info().to_der().or(Err(error))?.into(),
         };
         crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &self.trust.algorithms)
     }
@@ -159,15 +159,15 @@ impl ServerCertVerifier for Verifier {
 }
 
 fn parse(certificate: &CertificateDer<'_>) -> Result<TbsCertificate, Error> {
-    Ok(Certificate::from_der(certificate).or(Err(CertificateError::BadEncoding))?.tbs_certificate)
+    Ok(Certificate::from_der(certificate).or(Err(CertificateError::BadEncoding))?.tbs_certificate().clone())
 }
 
 fn has_extension<Extension: AssociatedOid>(certificate: &TbsCertificate) -> bool {
-    certificate.extensions.iter().flatten().any(|extension| extension.extn_id == Extension::OID)
+    certificate.extensions().into_iter().flatten().any(|extension| extension.extn_id == Extension::OID)
 }
 
 fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
-    let validity = parse(certificate)?.validity;
+    let validity = *parse(certificate)?.validity();
     match now.as_secs() {
         now if now < validity.not_before.to_unix_duration().as_secs() => {
             Err(CertificateError::NotValidYet.into())
@@ -180,7 +180,7 @@ fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Er
 /// Whether the certificate has no alternative names, and its Common Name matches the host.
 fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Ok(certificate) = parse(certificate) else { return false };
-    let mut attributes = certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut attributes = certificate.subject().iter();
     let Some(name) = attributes.find(|attribute| attribute.oid == COMMON_NAME) else { return false };
     let is_address = host.parse::<std::net::IpAddr>().is_ok();
     let wildcard =

@@ -11,8 +11,9 @@ pub(super) fn hset(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
         return Err(ErrorReply::new("ERR wrong number of arguments for 'hset' command"));
     }
     let mut new = 0;
-    for pair in args[2..].chunks_exact(2) {
-        new += i64::from(call.keyspace().put_field(&args[1], &pair[0], &pair[1])?);
+    let (pairs, _) = args[2..].as_chunks();
+    for [field, value] in pairs {
+        new += i64::from(call.keyspace().put_field(&args[1], field, value)?);
     }
     Ok(Reply::Int(new))
 }

@@ -31,7 +31,7 @@ pub(crate) fn run_if_child() {
 async fn lock_for_ever(locks: &DistributedLock) {
     println!("starts");
     let first_grant = Once::new();
-    for i in 0_u64.. {
+    for i in 0..u64::MAX {
         let name = format!("resource {}", i % 3);
         let Ok(guard) = locks.lock(&name).ttl(Duration::from_secs(2)).try_acquire().await else { continue };
         first_grant.call_once(|| println!("locks"));

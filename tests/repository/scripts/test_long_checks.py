@@ -41,7 +41,7 @@ def git(root, *arguments):
 
 def commit(root, version):
     """Commits a manifest with this version, and returns the commit."""
-    (root / "Cargo.toml").write_text(f'[workspace.package]\nversion = "{version}"\nrust-version = "1.89"\n')
+    (root / "Cargo.toml").write_text(f'[workspace.package]\nversion = "{version}"\n')
     git(root, "add", "Cargo.toml")
     git(root, "commit", "--allow-empty", "--message", "Set the version")
     return git(root, "rev-parse", "--short=8", "HEAD")

@@ -128,7 +128,7 @@ pub(crate) struct ThinkTime {
 }
 
 /// An upper bound, so that a wrong unit does not make a run that seems to hang.
-const MAX_THINK_TIME: Duration = Duration::from_secs(3600);
+const MAX_THINK_TIME: Duration = Duration::from_hours(1);
 
 fn parse_think_time(text: &str) -> Result<ThinkTime, String> {
     let (min, max) = match text.split_once("..") {

@@ -27,7 +27,7 @@ use args::{Action, PutArgs, SearchArgs};
 const PAGE_SIZE: usize = 1000;
 
 /// How long a shared server may take for a request, which can be the purge of a large store.
-const SERVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5 * 60);
+const SERVER_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(5);
 
 pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, Failure> {
     let MemoryArgs { store: url, redis_prefix, timeout, prefix, action } = args;

@@ -15,7 +15,7 @@ use crate::holder;
 
 /// The maximum hold that is passed to the library. The supervisor enforces `--max-hold` itself, with a grace
 /// period.
-const MAX_HOLD: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_HOLD: Duration = Duration::from_hours(365 * 24);
 
 pub(super) struct Request<'a> {
     locks: &'a DistributedLock,

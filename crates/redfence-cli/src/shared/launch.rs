@@ -111,7 +111,7 @@ fn await_lock(handle: &ServerHandle) -> io::Result<JoinHandle<io::Result<File>>>
 
 fn end_of_log(handle: &ServerHandle) -> String {
     let log = handle.paths.read(files::LOG);
-    log[redfence::text::ceil_char_boundary(&log, log.len().saturating_sub(2000))..].to_owned()
+    log[log.ceil_char_boundary(log.len().saturating_sub(2000))..].to_owned()
 }
 
 /// A command whose process outlives this one, and is not its child.

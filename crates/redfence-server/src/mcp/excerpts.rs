@@ -1,6 +1,5 @@
 //! Keeps results within a model's context.
 
-use redfence::text::floor_char_boundary;
 use rmcp::schemars::{self, JsonSchema};
 use serde::Deserialize;
 use serde_json::Value;
@@ -64,8 +63,8 @@ pub(super) fn excerpt(mut item: Value, field: &str) -> Value {
 fn truncate(item: &mut Value, field: &str, offset: usize, length: usize) {
     let Some(text) = item[field].as_str() else { return };
     let bytes = text.len();
-    let start = floor_char_boundary(text, offset);
-    let end = floor_char_boundary(text, start.saturating_add(length));
+    let start = text.floor_char_boundary(offset);
+    let end = text.floor_char_boundary(start.saturating_add(length));
     if end - start < bytes {
         item[field] = text[start..end].into();
         item["truncated"] = true.into();

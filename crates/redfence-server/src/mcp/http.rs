@@ -15,7 +15,7 @@ use crate::service::Service;
 use crate::service::client::Client;
 
 /// How long a lock is kept without `lock_extend`. It is short because models forget to release.
-const MAX_HOLD: Duration = Duration::from_secs(300);
+const MAX_HOLD: Duration = Duration::from_mins(5);
 
 pub(crate) type Endpoint = StreamableHttpService<Session, LocalSessionManager>;
 

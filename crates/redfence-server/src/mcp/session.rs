@@ -35,7 +35,7 @@ use crate::service::client::Client;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long extensions can keep a lock over stdio, unless a single hold (`Terms::max_hold`) is longer.
-const TOTAL_HOLD: Duration = Duration::from_secs(24 * 3600);
+const TOTAL_HOLD: Duration = Duration::from_hours(24);
 
 /// The instructions that the client receives when it initializes the session.
 const INSTRUCTIONS: &str = "Locks and shared memory for several agents. To add to a shared value or replace a passage, call memory_edit. \

@@ -150,7 +150,7 @@ impl BufferCharge {
         let more = bytes - self.bytes;
         let BufferBudget { limit, used } = &*self.buffers;
         let add = |used: usize| used.checked_add(more).filter(|sum| sum <= limit || used == self.bytes);
-        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| budget_exhausted())?;
+        used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| budget_exhausted())?;
         metrics::gauge!(BUFFERED_BYTES).increment(more as f64);
         self.bytes = bytes;
         Ok(())

@@ -102,7 +102,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A maximum hold that is unlimited in practice.
-const UNLIMITED_HOLD: Duration = Duration::from_secs(24 * 365 * 100 * 3600);
+const UNLIMITED_HOLD: Duration = Duration::from_hours(24 * 365 * 100);
 
 /// The settings of a [`Server`]. The default limits are those of `redfence serve`.
 #[derive(Clone, Debug)]
@@ -151,8 +151,8 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             max_leases: 20_000,
-            max_ttl: Duration::from_secs(5 * 60),
-            max_hold: Duration::from_secs(24 * 3600),
+            max_ttl: Duration::from_mins(5),
+            max_hold: Duration::from_hours(24),
             unlimited_terms: false,
             max_body: 16 << 20,
             max_connections: 10_000,

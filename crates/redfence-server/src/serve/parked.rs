@@ -25,7 +25,7 @@ pub(super) const MAX_WAITER_BYTES: usize = 64;
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The acquisition has no timeout of its own. It ends when the client stops sending requests.
-const UNLIMITED_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
+const UNLIMITED_WAIT: Duration = Duration::from_hours(365 * 24);
 
 type AcquireResult = Result<Vec<ClientLease>, NotAcquired>;
 

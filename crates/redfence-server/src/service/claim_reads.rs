@@ -10,7 +10,7 @@ use redfence::memory::{Expiry, Put, Query, RESERVED, Read, SharedMemory, Store, 
 use redfence_proto::memory::read_version::{Rank, ReadVersion};
 
 /// When the store drops the reads of a claim that nothing has ended.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+const RETENTION: Duration = Duration::from_hours(30 * 24);
 
 const PAGE_SIZE: usize = 1000;
 

@@ -11,7 +11,7 @@ use super::claim_reads;
 const REMOVED_KEYS: &str = "redfence_store_removed_keys";
 
 const FIRST_PURGE: Duration = Duration::from_secs(60);
-const INTERVAL: Duration = Duration::from_secs(10 * 60);
+const INTERVAL: Duration = Duration::from_mins(10);
 
 /// Small enough that other clients' writes get their turn between two batches.
 const BATCH_SIZE: usize = 100;

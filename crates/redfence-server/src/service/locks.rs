@@ -20,7 +20,7 @@ use super::leases::{LeaseOptions, LocalLease, Renewal};
 pub(crate) const MAX_LABEL_BYTES: usize = 4096;
 
 /// The longest maximum hold that the library accepts.
-const MAX_LIBRARY_HOLD: Duration = Duration::from_secs(24 * 365 * 3600);
+const MAX_LIBRARY_HOLD: Duration = Duration::from_hours(24 * 365);
 
 /// A lock that a client may acquire and inspect.
 pub(crate) struct LockTarget<'a> {

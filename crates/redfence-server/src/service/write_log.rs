@@ -1,7 +1,6 @@
 //! Logs each write of a client, so that an operator can tell who has changed a value.
 
 use redfence::memory::{Action, Put};
-use redfence::text::floor_char_boundary;
 
 use super::client::Client;
 
@@ -21,7 +20,7 @@ pub(crate) struct Author<'a> {
 /// `version` is the store's answer, which describes only a write of a single value.
 pub(super) fn applied(author: Author<'_>, puts: &[Put<'_>], version: Option<u64>) {
     let client = &*author.client.name;
-    let agent = &author.agent[..floor_char_boundary(author.agent, MAX_AGENT_BYTES)];
+    let agent = &author.agent[..author.agent.floor_char_boundary(MAX_AGENT_BYTES)];
     for put in puts.iter().filter(|put| put.action != Action::Check) {
         let version = version.or(put.expected.map(|expected| expected + 1));
         let token = put.fence.map(|fence| fence.token.get());

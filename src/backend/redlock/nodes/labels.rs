@@ -21,7 +21,7 @@ use crate::proto::{NodeId, NodeSet, Owner};
 const MAX_WAITERS: usize = 1_000;
 
 /// How long a broken lock is remembered.
-const BREAK_RECORD_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+const BREAK_RECORD_TTL: Duration = Duration::from_hours(7 * 24);
 
 /// How long to wait for the other nodes once a majority has answered.
 const MINORITY_TIMEOUT: Duration = Duration::from_millis(500);

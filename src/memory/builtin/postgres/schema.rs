@@ -20,7 +20,7 @@ use crate::memory::{StoreError, StoreOptions};
 const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;
 
 /// A migration rewrites every value, so the timeout of a request is too short for it.
-pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_hours(1);
 
 const MIGRATION_LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
 const VERSION: &str = "SELECT schema_version FROM redfence_store";

@@ -56,7 +56,9 @@ fn classify(error: &rusqlite::Error) -> ErrorClass {
     let Some(error) = error.sqlite_error() else { return ErrorClass::Permanent };
     match error.code {
         // The file was moved or replaced while open.
-        ErrorCode::ReadOnly if error.extended_code == ffi::SQLITE_READONLY_DBMOVED => ErrorClass::Permanent,
+        ErrorCode::ReadOnly if error.extended_code.get() == ffi::SQLITE_READONLY_DBMOVED => {
+            ErrorClass::Permanent
+        }
         ErrorCode::PermissionDenied | ErrorCode::ReadOnly | ErrorCode::AuthorizationForStatementDenied => {
             ErrorClass::Denied
         }
@@ -76,7 +78,7 @@ fn classify(error: &rusqlite::Error) -> ErrorClass {
 /// SQLite does not report why it cannot open a file, so this opens it directly to get the operating system's
 /// error.
 pub(super) fn open_error(path: &Path, store: &str, error: rusqlite::Error) -> JobError {
-    if error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_READONLY_DIRECTORY) {
+    if error.sqlite_error().is_some_and(|error| error.extended_code.get() == ffi::SQLITE_READONLY_DIRECTORY) {
         return read_only_folder(store);
     }
     if error.sqlite_error_code() != Some(ErrorCode::CannotOpen) {

@@ -13,7 +13,6 @@ use crate::memory::store::commit::ImportMetadata;
 use crate::memory::store::embedding_source::EmbeddingSource;
 use crate::memory::store::entry::micros;
 use crate::memory::{Entry, Expiry, Put};
-use crate::text::{ceil_char_boundary, floor_char_boundary};
 
 /// Leaves room for later increments below 2^53, up to which Lua's numbers are exact.
 const MAX_VERSION: u64 = 1 << 52;
@@ -160,13 +159,13 @@ fn syntax_error(first_line: usize, json: &str, error: &serde_json::Error) -> Dum
     let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(problem, _)| problem);
     let skipped = error.line().saturating_sub(1);
     let line = json.split('\n').nth(skipped).unwrap_or_default();
-    let at = floor_char_boundary(line, error.column().saturating_sub(1));
+    let at = line.floor_char_boundary(error.column().saturating_sub(1));
     let start = line[..at].trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == '-').len();
     let word = line[start..].split(|c: char| !c.is_ascii_alphabetic() && c != '-').next().unwrap_or_default();
     let is_number =
         ["nan", "inf", "infinity"].contains(&word.trim_start_matches('-').to_lowercase().as_str());
     let excerpt =
-        line[floor_char_boundary(line, at.saturating_sub(24))..ceil_char_boundary(line, at + 12)].trim();
+        line[line.floor_char_boundary(at.saturating_sub(24))..line.ceil_char_boundary(at + 12)].trim();
     let problem = if error.is_eof() {
         format!("the record is cut off ({message}), so the dump may be truncated")
     } else if error.is_syntax() && is_number {

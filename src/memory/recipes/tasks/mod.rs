@@ -238,7 +238,7 @@ impl TaskQueue {
     pub fn new(memory: SharedMemory, name: &str) -> Self {
         // With the length in front, no queue's prefix is the beginning of another's.
         let prefix = format!("{RESERVED}tasks/{}:{name}/", name.len());
-        let max_hold = Duration::from_secs(24 * 3600);
+        let max_hold = Duration::from_hours(24);
         Self {
             memory,
             name: name.to_owned(),

@@ -11,7 +11,7 @@ use crate::proto::memory::read_version::{Rank, ReadVersion};
 use crate::sync::Mutex;
 
 /// After this time, the reads of a claim that was never ended here are dropped, unless its memory is still in use.
-const RETENTION: Duration = Duration::from_secs(24 * 3600);
+const RETENTION: Duration = Duration::from_hours(24);
 
 /// The reads of each claim, by the key of its task's record and its number.
 #[derive(Default)]

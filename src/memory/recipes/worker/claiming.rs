@@ -19,7 +19,7 @@ const FOREVER_WAIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a claim is renewed beyond the function's maximum hold, for the wait for the budget.
-const MAX_BUDGET_WAIT: Duration = Duration::from_secs(24 * 3600);
+const MAX_BUDGET_WAIT: Duration = Duration::from_hours(24);
 
 impl Settings {
     /// Returns how many tasks it has completed. An error stops the worker's other loops too.

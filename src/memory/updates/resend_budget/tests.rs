@@ -43,7 +43,7 @@ fn memory(failing_reads: u32, unanswered_writes: u32) -> SharedMemory {
 }
 
 async fn times_out(remaining: &AtomicU32) -> bool {
-    let fails = remaining.fetch_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1)).is_ok();
+    let fails = remaining.try_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1)).is_ok();
     if fails {
         sleep(TIMEOUT).await;
     }

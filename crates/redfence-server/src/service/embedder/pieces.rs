@@ -31,7 +31,7 @@ pub(super) fn first_piece(text: &str, size: usize) -> &str {
     if text.len() <= size {
         return text;
     }
-    let piece = &text[..redfence::text::floor_char_boundary(text, size)];
+    let piece = &text[..text.floor_char_boundary(size)];
     let ends = [piece.rfind('\n'), piece.rfind(". ").map(|stop| stop + 1), piece.rfind(char::is_whitespace)];
     ends.into_iter().flatten().find(|&end| end >= size / 4 * 3).map_or(piece, |end| &piece[..end])
 }

@@ -10,7 +10,7 @@ use redfence::memory::{
 };
 
 /// Several intervals of the repair.
-const TTL: Duration = Duration::from_secs(5 * 60);
+const TTL: Duration = Duration::from_mins(5);
 
 /// Makes `model` the current one.
 pub(super) async fn set(store: &dyn Store, model: &str) -> Result<(), StoreError> {

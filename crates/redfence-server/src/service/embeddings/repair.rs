@@ -22,7 +22,7 @@ const IDLE_TICKS: u32 = 60;
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 /// The longest `Retry-After` that is followed. It is less than the time for which the store remembers the model.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(4 * 60);
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(4);
 
 /// The values of one request and one commit.
 const BATCH_SIZE: usize = 32;
