@@ -29,7 +29,7 @@ COMPILED = ["wheel", "sdist", "git"]
 FORMS = [*COMPILED, "portable", "client"]
 IS_WINDOWS = sys.platform == "win32"
 PYTHON_BLOCK = re.compile(r"^```python\n(.*?)^```", re.DOTALL | re.MULTILINE)
-UV = "uv==0.13.15"
+UV = "uv==0.14.1"
 
 WITHOUT_BINARY = """
 import os, shutil, sys, redfence

@@ -185,7 +185,7 @@ async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, plan: Pl
             let handle = caller.acquire(lock_name, ttl, SECOND).await.expect("a free lock");
             let lease = caller.resume(handle).await.expect("it is held");
             let deadline = Cell::new(lease.valid_until());
-            let registered = Some(&lease).filter(|_| !plan.resumes_each_time);
+            let registered = (!plan.resumes_each_time).then_some(&lease);
             keep_extending(caller, ttl, async || extend_in_time(caller, handle, registered, &deadline).await)
                 .await?;
             caller.release_with_report(&lease).await

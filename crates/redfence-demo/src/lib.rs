@@ -9,3 +9,6 @@ pub mod workload;
 
 pub use clock::Stopwatch;
 pub use range::OutOfRange;
+
+// Only the program `tour` uses it. Without this, Cargo reports it as unused in `cargo test`.
+use comfy_table as _;
