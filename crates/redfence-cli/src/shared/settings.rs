@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use sha2::{Digest, Sha256};
+use unicode_general_category::{GeneralCategory, get_general_category};
 
 use super::files;
 use crate::global::GlobalArgs;
@@ -159,14 +160,23 @@ fn absolute_store(url: &str) -> String {
     resolved.map_or_else(|| url.to_owned(), |file| format!("sqlite:{}", file.display()))
 }
 
+/// As Python's `str.isprintable`. An unassigned character is printable, since a later Unicode may assign it.
+fn is_printable(char: char) -> bool {
+    use GeneralCategory::{Control, Format, LineSeparator, ParagraphSeparator, PrivateUse, SpaceSeparator};
+    match get_general_category(char) {
+        Control | Format | PrivateUse | LineSeparator | ParagraphSeparator => false,
+        SpaceSeparator => char == ' ',
+        _ => true,
+    }
+}
+
 fn python_repr(text: &str) -> String {
     let quote = if text.contains('\'') && !text.contains('"') { '"' } else { '\'' };
     let escape = |char: char| match (char, u32::from(char)) {
         _ if char == quote => format!("\\{quote}"),
         ('\\' | '\t' | '\n' | '\r', _) => char.escape_default().to_string(),
         ('\'' | '"', _) => char.to_string(),
-        // After another character, Rust escapes the same unprintable characters as Python.
-        _ if format!("a{char}").escape_debug().count() == 2 => char.to_string(),
+        _ if is_printable(char) => char.to_string(),
         (_, code @ ..=0xff) => format!("\\x{code:02x}"),
         (_, code @ ..=0xffff) => format!("\\u{code:04x}"),
         (_, code) => format!("\\U{code:08x}"),
