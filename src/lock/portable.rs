@@ -85,8 +85,8 @@ impl DistributedLock {
         }
     }
 
-    /// What the nodes report about a lease, without a wait for slow ones. Its holder would learn of a loss only at
-    /// the next extension. ZooKeeper cannot look a lease up.
+    /// What the nodes report about a lease within a few node timeouts. Its holder would learn of a loss only at the
+    /// next extension. ZooKeeper cannot look a lease up.
     #[doc(hidden)]
     pub async fn lease_status(&self, lease: &Lease) -> LeaseStatus {
         if !self.capabilities().extend_by_owner {

@@ -139,17 +139,18 @@ impl Supervisor {
             self.guard.keep();
             return ended;
         }
-        let reports_break = self.guard.is_unexpired() && ended.code_to_replace(args).is_some();
+        let has_code = ended.code_to_replace(args).is_some();
         let is_kept = started && !self.interrupted && !hold.is_over(&self.guard, end);
-        let status =
-            if reports_break || is_kept { self.guard.status(locks).await } else { LeaseStatus::Unknown };
+        let status = if has_code || is_kept { self.guard.status(locks).await } else { LeaseStatus::Unknown };
+        // After the check, because a key that has expired meanwhile is no evidence of a break (`R31`).
+        let is_unexpired = self.guard.is_unexpired();
         let is_broken = status == LeaseStatus::Lost;
-        if is_broken && reports_break {
+        if is_broken && is_unexpired {
             ended.report_break(args);
         }
         // The release decides only if the check did not: it also reports `NotHeld` for a valid lease if a node
         // rejoins meanwhile (`R27`).
-        ended.relies_on_release = reports_break && status == LeaseStatus::Unknown;
+        ended.relies_on_release = is_unexpired && status == LeaseStatus::Unknown;
         if is_kept && !is_broken {
             min_hold::finish(hold, self.guard, end, is_stored, self.stop_requested, signals).await;
             return ended;
