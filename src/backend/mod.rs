@@ -41,9 +41,8 @@ use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres-no-provider", feature = "zookeeper"))]
 use self::queue::Queue;
 pub use self::redlock::JoinStep;
-pub use self::redlock::LeaseStatus;
 use self::redlock::{AwaitedReplies, Redlock};
-pub(crate) use self::redlock::{JoinOptions, Precedence};
+pub(crate) use self::redlock::{JoinOptions, LeaseStatus, Precedence};
 pub(crate) use self::waiting::{WaitFor, Waiting};
 #[cfg(feature = "zookeeper")]
 use self::zookeeper::ZooKeeper;

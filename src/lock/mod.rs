@@ -35,9 +35,6 @@ pub use min_hold::MinHold;
 pub use min_hold_request::MinHoldRequest;
 pub use overview::{Broken, Listing, LockState, Overview};
 pub use portable::PortableLease;
-
-#[doc(hidden)]
-pub use crate::backend::LeaseStatus;
 pub use recovery::{FirstStart, Joined, Nodes};
 pub use run::RunError;
 pub(crate) use shared_guard::SharedGuard;

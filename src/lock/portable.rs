@@ -85,21 +85,12 @@ impl DistributedLock {
         }
     }
 
-    /// What the nodes report about a lease within a few node timeouts. Its holder would learn of a loss only at the
-    /// next extension. ZooKeeper cannot look a lease up.
-    #[doc(hidden)]
-    pub async fn lease_status(&self, lease: &Lease) -> LeaseStatus {
-        if !self.capabilities().extend_by_owner {
-            return LeaseStatus::Unknown;
-        }
-        let check = self.inner.backend.check(lease.resource(), lease.owner(), Ttl::MIN, true);
-        Box::pin(check).await.0
-    }
-
-    /// Whether the [status](Self::lease_status) of the lease is that it has ended.
+    /// Whether the nodes report within a few node timeouts that this lease has ended, which its holder would learn
+    /// only at its next extension. ZooKeeper cannot look a lease up.
     #[doc(hidden)]
     pub async fn is_known_lost(&self, lease: &Lease) -> bool {
-        self.lease_status(lease).await == LeaseStatus::Lost
+        let check = self.inner.backend.check(lease.resource(), lease.owner(), Ttl::MIN, true);
+        self.capabilities().extend_by_owner && Box::pin(check).await.0 == LeaseStatus::Lost
     }
 }
 

@@ -11,8 +11,7 @@ mod transport;
 mod waiting;
 mod wire;
 
-pub use self::leases::LeaseStatus;
-pub(crate) use self::leases::{AwaitedReplies, Redlock};
+pub(crate) use self::leases::{AwaitedReplies, LeaseStatus, Redlock};
 pub(crate) use self::nodes::JoinOptions;
 pub use self::recovery::JoinStep;
 pub(crate) use self::waiting::waitlist::WaitListClient;

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redfence::lock::{LeaseStatus, LockGuard};
+use redfence::lock::LockGuard;
 use redfence::primitives::{MultiGuard, ReadGuard, Term};
 use redfence::{DistributedLock, FencingToken, Lease, LostReason, ReleaseOutcome};
 
@@ -68,15 +68,10 @@ impl HeldLocks {
         self.leases().iter().all(|lease| matches!(lease.lost_reason(), None | Some(LostReason::QuorumGone)))
     }
 
-    /// Asks the nodes, and returns the worst status among the leases.
-    pub(super) async fn status(&self, locks: &DistributedLock) -> LeaseStatus {
-        let statuses = join_all(self.leases().iter().map(|lease| locks.lease_status(lease))).await;
-        let worst = statuses.into_iter().min_by_key(|status| match status {
-            LeaseStatus::Lost => 0,
-            LeaseStatus::Unknown => 1,
-            LeaseStatus::Held(_) => 2,
-        });
-        worst.unwrap_or(LeaseStatus::Unknown)
+    /// Asks the nodes whether a lease has ended.
+    pub(super) async fn is_known_lost(&self, locks: &DistributedLock) -> bool {
+        let checks = self.leases().iter().map(|lease| locks.is_known_lost(lease));
+        join_all(checks).await.contains(&true)
     }
 
     /// Returns whether a lock turned out not to be held.

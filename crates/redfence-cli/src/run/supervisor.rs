@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::clock::Clock;
-use redfence::lock::{LeaseStatus, LostReason, MinHold};
+use redfence::lock::{LostReason, MinHold};
 use redfence_proto::Timestamp;
 use rustix::process::Signal;
 
@@ -139,18 +139,18 @@ impl Supervisor {
             self.guard.keep();
             return ended;
         }
-        let has_code = ended.code_to_replace(args).is_some();
+        // On Redis a check decides, because a release also reports `NotHeld` for a valid lease if a node rejoins
+        // meanwhile (`R27`).
+        let is_redis = locks.backend_name() == "redlock";
         let is_kept = started && !self.interrupted && !hold.is_over(&self.guard, end);
-        let status = if has_code || is_kept { self.guard.status(locks).await } else { LeaseStatus::Unknown };
+        let needs_check = is_kept || (is_redis && ended.code_to_replace(args).is_some());
+        let is_broken = needs_check && self.guard.is_known_lost(locks).await;
         // After the check, because a key that has expired meanwhile is no evidence of a break (`R31`).
         let is_unexpired = self.guard.is_unexpired();
-        let is_broken = status == LeaseStatus::Lost;
         if is_broken && is_unexpired {
             ended.report_break(args);
         }
-        // The release decides only if the check did not: it also reports `NotHeld` for a valid lease if a node
-        // rejoins meanwhile (`R27`).
-        ended.relies_on_release = is_unexpired && status == LeaseStatus::Unknown;
+        ended.relies_on_release = is_unexpired && !is_redis;
         if is_kept && !is_broken {
             min_hold::finish(hold, self.guard, end, is_stored, self.stop_requested, signals).await;
             return ended;

@@ -23,11 +23,9 @@ use crate::proto::{Event, NodeSet, Owner, Timestamp, Ttl};
 
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "hidden")]
-pub enum LeaseStatus {
+pub(crate) enum LeaseStatus {
     /// The lease is valid until this time. After a slow round, the time may already have passed.
     Held(Timestamp),
-    /// The lease has ended.
     Lost,
     /// Too few nodes have answered. Earlier validity still holds.
     Unknown,

@@ -17,7 +17,7 @@ mod restart_monitor;
 mod table;
 mod try_once;
 
-pub use by_owner::LeaseStatus;
+pub(crate) use by_owner::LeaseStatus;
 pub(crate) use client::Redlock;
 pub(crate) use drivers::Drivers;
 pub(crate) use owner_session::AwaitedReplies;
