@@ -50,18 +50,18 @@ export class Redfence {
    * that is returned at once, and the lock lasts until the stream has ended.
    */
   withLock<T>(resource: string, work: (lease: Lease) => Promise<T>, { ttlMs = 10_000, waitMs = 60_000 } = {}) {
-    const { promise, resolve, reject } = Promise.withResolvers<T>();
-    const untilStreamEnds = async (lease: Lease) => {
-      const [result, copy] = copyStream(await work(lease));
-      if (copy) {
-        resolve(result);
-        // Reading the copy lets the work finish even if the caller's reader has gone.
-        await copy.pipeTo(new WritableStream(), { signal: lease.signal });
-      }
-      return result;
-    };
-    this.hold(resource, untilStreamEnds, ttlMs, waitMs).then(resolve, reject);
-    return promise;
+    return new Promise<T>((resolve, reject) => {
+      const untilStreamEnds = async (lease: Lease) => {
+        const [result, copy] = copyStream(await work(lease));
+        if (copy) {
+          resolve(result);
+          // Reading the copy lets the work finish even if the caller's reader has gone.
+          await copy.pipeTo(new WritableStream(), { signal: lease.signal });
+        }
+        return result;
+      };
+      this.hold(resource, untilStreamEnds, ttlMs, waitMs).then(resolve, reject);
+    });
   }
 
   /** Replaces a JSON value with `change(value)`. After any error except `UnknownOutcome`, nothing was written. */

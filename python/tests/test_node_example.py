@@ -24,12 +24,14 @@ TSC_OPTIONS = ["--noEmit", "--strict", "--skipLibCheck", "--allowImportingTsExte
 SNIPPET = re.findall(r"```ts\n(.*?)```", (CHECKOUT / "docs/serve.md").read_text(), re.DOTALL)[0]
 
 
-def test_the_guide_runs(rig):
+@pytest.mark.parametrize("form", ["source", "compiled"])
+def test_the_guide_runs(rig, form):
     documented = "http://127.0.0.1:7420"
-    program = (rig.project / "main.mts").read_text()
-    assert documented in program
-    (rig.project / "guide.mts").write_text(program.replace(documented, rig.proxy.url))
-    printed = run(rig.project, "node", "guide.mts")
+    assert documented in SNIPPET
+    (rig.project / "guide.mts").write_text(SNIPPET.replace(documented, rig.proxy.url))
+    if form == "compiled":
+        run(rig.project, TSC, "--noCheck", "--rewriteRelativeImportExtensions", "guide.mts")
+    printed = run(rig.project, "node", "guide.mjs" if form == "compiled" else "guide.mts")
     assert printed == "[ 'step 1' ]\n" and printed in SNIPPET
     assert rig.rf.memory.get("threads/42") == ["step 1"]
 

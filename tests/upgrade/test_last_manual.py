@@ -42,7 +42,7 @@ PYTHON_TESTS = {
     "test_manual": "not test_upgrading",
     "test_memory": "test_the_conversation_of_the_guide",
     "test_min_hold": "test_the_example_runs_once",
-    "test_node_example": "test_the_guide_runs",
+    "test_node_example": "test_the_guide_runs and compiled",
     "test_one_machine_guide": "",
     "test_readme": "test_three_agents",
     "test_repeated_block": "",
@@ -145,10 +145,13 @@ def build():
         return found
 
     # The dependencies of the project that docs/install.md creates.
-    libraries = {name: artifact(name, "lib")["filenames"][0] for name in ("redfence", "tokio")}
-    arguments = [f"--extern={name}={path}" for name, path in libraries.items()]
+    names = ["redfence", "tokio"]
+    externs = [f"--extern={name}={path}" for name in names for path in artifact(name, "lib")["filenames"]]
+    # Cargo gives each crate a directory of its own.
+    directories = {Path(path).parent for each in artifacts for path in each["filenames"]}
+    searched = [f"-Ldependency={directory}" for directory in sorted(directories)]
     return Build(
-        compiler_arguments=[EDITION, f"-Ldependency={Path(libraries['tokio']).parent}", *arguments],
+        compiler_arguments=[EDITION, *searched, *externs],
         features=artifact("redfence", "lib")["features"],
         cli_tests=artifact("cli", "test", is_test=True)["executable"],
         service_tests=artifact("services", "test", is_test=True)["executable"],
