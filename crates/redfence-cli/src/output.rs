@@ -25,6 +25,7 @@ pub(crate) fn line(text: impl std::fmt::Display) {
 }
 
 /// A word of a suggested command, quoted for a shell. No shell can pass a NUL, so such a name is a placeholder.
+#[cfg(unix)]
 pub(crate) fn shell_word(text: &str) -> String {
     shlex::try_quote(text).map_or_else(|_| "NAME".to_owned(), Into::into)
 }

@@ -58,7 +58,7 @@ class Windows(unittest.TestCase):
     def test_a_killed_server_keeps_its_memory_and_its_tokens(self):
         tokens = []
         with tempfile.TemporaryDirectory() as folder:
-            options = ["--listen", "127.0.0.1:0", "--data-dir", folder, "--store", f"sqlite:{Path(folder, 'memory')}"]
+            options = ["--listen", "127.0.0.1:0", "--allow-local-users", "--data-dir", folder]
             for count in (1, 2):
                 with running("redfence", "serve", *options) as server:
                     with redfence.Client(server.stdout.readline()) as rf, rf.lock("count") as lease:
