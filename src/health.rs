@@ -28,6 +28,7 @@ use crate::sync::Mutex;
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A store or a disk that takes longer is unavailable. Lock requests have limits of their own.
+#[cfg(feature = "memory")]
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Checks a lock service, and optionally a store. It takes no lock and changes no value.
@@ -196,6 +197,7 @@ fn problem_of(answer: &Result<Inspection, NodeError>) -> Option<String> {
     node.rejoin_in.map(|_| reason.to_owned())
 }
 
+#[cfg(feature = "memory")]
 async fn in_time(check: impl Future<Output = Result<(), String>>) -> Result<(), String> {
     tokio::time::timeout(TIMEOUT, check).await.map_err(|_| format!("timed out after {TIMEOUT:?}"))?
 }

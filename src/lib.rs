@@ -154,6 +154,7 @@ pub use lock::{
 };
 pub use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp};
 
+#[cfg(any(feature = "redis", feature = "embedded"))]
 use redfence_proto as proto;
 
 /// Asserts that the public types and futures can be sent between threads.
