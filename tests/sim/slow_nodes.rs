@@ -258,6 +258,12 @@ fn a_late_heartbeat_does_not_make_its_clients_release_report_a_loss() {
     assert_eq!(run(2761, Mutants::NONE), Ok(()));
 }
 
+/// In this run, the connections die between the reply to their handshake and that to the extension.
+#[test]
+fn an_extension_survives_a_connection_that_dies_after_its_handshake() {
+    assert_eq!(run(6592, Mutants::NONE), Ok(()));
+}
+
 /// The heartbeat meets the tombstone on node 0, and defers its own release (`R31`). It has all its replies before the
 /// client's release has an outcome, because it is repeated on a new connection to node 2.
 #[test]

@@ -266,7 +266,8 @@ impl Link {
                 None => Ok(Ok(Vec::new())),
             }
         });
-        repeat_once(Box::pin(execute(connection)), silence_limit, || true, |_| true, second).await.0
+        let silence = tokio::time::sleep(silence_limit);
+        repeat_once(Box::pin(execute(connection)), silence, |_| true, second).await.0
     }
 
     async fn permits(&self, limits: WaitLimits) -> Result<Permits, NodeError> {

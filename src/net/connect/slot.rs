@@ -239,15 +239,14 @@ impl<D: Dial> Slot<D> {
             self.close(open.generation);
             on_new_connection.await
         };
-        repeat_once(
-            Box::pin(send(Arc::clone(&open), RoundTrip::note)),
-            silence_timeout,
-            || open.activity.is_idle(clock.now()),
-            is_broken,
-            second,
-        )
-        .await
-        .0
+        let silence = async {
+            tokio::time::sleep(silence_timeout).await;
+            if !open.activity.is_idle(clock.now()) {
+                std::future::pending().await
+            }
+        };
+        let first = Box::pin(send(Arc::clone(&open), RoundTrip::note));
+        repeat_once(first, silence, is_broken, second).await.0
     }
 
     /// The error for a caller that has waited for `limit`.

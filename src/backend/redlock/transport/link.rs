@@ -1,5 +1,6 @@
 //! Opens the connection to one node on demand, and reconnects after a failure.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -185,24 +186,24 @@ impl Link {
             send(true).await
         };
         let Limits { idle_reply, stall, .. } = self.opener().limits;
+        // `WAIT` can block a healthy connection.
+        let may_block = self.dialer().target.fails_over();
         let limit = match patience {
             _ if is_idle => idle_reply,
-            // A short lease could expire before a busy connection counts as stalled. `WAIT` can block a healthy one.
-            Some(patience) if !self.dialer().target.fails_over() => patience.clamp(idle_reply, stall),
+            // A short lease could expire before a busy connection counts as stalled.
+            Some(patience) if !may_block => patience.clamp(idle_reply, stall),
             _ => stall,
         };
         let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
-        let before = reused.as_ref().map(|(connection, _)| (connection, connection.activity().latest()));
-        // On a busy connection, a reply to an earlier request does not show that it is still alive.
-        let started = self.opener().clock.now();
-        let is_silent = || {
-            before.is_some_and(|(connection, before)| {
-                let answered = connection.activity().latest();
-                if is_idle { answered == before } else { answered <= started }
-            })
+        let silence = async {
+            match &reused {
+                Some((connection, _)) if is_patient && !may_block => falls_silent(connection, limit).await,
+                Some((connection, _)) => stays_silent(connection, limit).await,
+                None => pending().await,
+            }
         };
         let is_dead = |fault: &Fault| fault.is_broken() || (is_patient && fault.is_timeout());
-        repeat_once(send(false), limit, is_silent, is_dead, second).await
+        repeat_once(send(false), silence, is_dead, second).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -267,5 +268,28 @@ impl Link {
         if self.slot.close(generation) {
             tracing::debug!(node = %self.opener().address, reason, "connection closed");
         }
+    }
+}
+
+/// Completes after `limit`, unless the connection has received a reply by then.
+async fn stays_silent(connection: &Connection, limit: Duration) {
+    let before = connection.activity().latest();
+    tokio::time::sleep(limit).await;
+    if connection.activity().latest() != before {
+        pending().await
+    }
+}
+
+/// Completes once no reply has arrived for `limit`. A connection can die just after a reply to an earlier
+/// request, such as the handshake.
+async fn falls_silent(connection: &Connection, limit: Duration) {
+    let mut since = connection.now();
+    loop {
+        tokio::time::sleep((since + limit).since(connection.now())).await;
+        let answered = connection.activity().latest();
+        if answered <= since {
+            return;
+        }
+        since = answered;
     }
 }
