@@ -195,11 +195,22 @@ impl Link {
             _ => stall,
         };
         let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
+        let started = self.opener().clock.now();
         let silence = async {
-            match &reused {
-                Some((connection, _)) if is_patient && !may_block => falls_silent(connection, limit).await,
-                Some((connection, _)) => stays_silent(connection, limit).await,
-                None => pending().await,
+            let Some((connection, _)) = &reused else { return pending().await };
+            // On a busy connection, a reply to an earlier request does not show that it is still alive.
+            let mut answered = if is_idle { connection.activity().latest() } else { started };
+            loop {
+                tokio::time::sleep(limit).await;
+                let latest = connection.activity().latest();
+                if latest <= answered {
+                    return;
+                }
+                if !is_patient || may_block {
+                    return pending().await;
+                }
+                // That reply may have been to the handshake, and the connection can still die.
+                answered = latest;
             }
         };
         let is_dead = |fault: &Fault| fault.is_broken() || (is_patient && fault.is_timeout());
@@ -268,28 +279,5 @@ impl Link {
         if self.slot.close(generation) {
             tracing::debug!(node = %self.opener().address, reason, "connection closed");
         }
-    }
-}
-
-/// Completes after `limit`, unless the connection has received a reply by then.
-async fn stays_silent(connection: &Connection, limit: Duration) {
-    let before = connection.activity().latest();
-    tokio::time::sleep(limit).await;
-    if connection.activity().latest() != before {
-        pending().await
-    }
-}
-
-/// Completes once no reply has arrived for `limit`. A connection can die just after a reply to an earlier
-/// request, such as the handshake.
-async fn falls_silent(connection: &Connection, limit: Duration) {
-    let mut since = connection.now();
-    loop {
-        tokio::time::sleep((since + limit).since(connection.now())).await;
-        let answered = connection.activity().latest();
-        if answered <= since {
-            return;
-        }
-        since = answered;
     }
 }
