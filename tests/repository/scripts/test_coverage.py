@@ -24,9 +24,9 @@ def test_only_the_whole_gate_is_held_to_the_floor(tmp_path, arguments, percent, 
     shutil.copytree(SCRIPTS, tmp_path / "scripts")
     (tmp_path / "lib").mkdir()
     program(tmp_path / "scripts/test", 'echo "ran $*"')
-    program(tmp_path / "bin/rustc", f"echo {tmp_path}/lib")
+    program(tmp_path / "bin/rustc", f'[ "$1" = -vV ] && echo "LLVM version: 23.1.5" || echo {tmp_path}/lib')
     program(tmp_path / "bin/llvm-profdata", "true")
-    program(tmp_path / "bin/llvm-cov", f'echo "LLVM version 19"; echo "TOTAL 100 15 {percent}.00%"')
+    program(tmp_path / "bin/llvm-cov", f'echo "LLVM version 23"; echo "TOTAL 100 15 {percent}.00%"')
     environment = {**os.environ, "PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
     result = subprocess.run([tmp_path / "scripts/coverage", *arguments], env=environment, capture_output=True)
     assert (result.stdout.splitlines()[0].decode(), result.returncode) == (f"ran {ran}", code)

@@ -3,6 +3,7 @@
 mod concurrent;
 mod conflicts;
 mod copying;
+mod counters;
 mod pump;
 mod quarantine;
 mod roster;
