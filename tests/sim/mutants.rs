@@ -68,14 +68,10 @@ fn progress_runs_find_mutants() {
 
 #[test]
 #[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
-fn runs_on_slow_nodes_find_the_false_loss_of_a_guard() {
+fn a_slow_release_finds_the_false_loss_of_a_guard() {
     let mutants = Mutants::named("expiry-refutes").expect("a mutant");
-    let finds = |seed: &u64| {
-        slow_nodes::run(*seed, mutants).is_err_and(|text| text.contains("a false loss of a Guard"))
-    };
-    let seed = (0..500).find(finds).expect("a seed that finds it");
-    assert_eq!(slow_nodes::run(seed, Mutants::NONE), Ok(()), "seed {seed}");
-    eprintln!("expiry-refutes: seed {seed}");
+    let errors = slow_nodes::release_behind_expiry(mutants);
+    assert!(errors.iter().any(|error| error.contains("a false loss of a Guard")), "{errors:?}");
 }
 
 /// Prints how many seeds find each mutant, or only `REDFENCE_MUTANT`. `REDFENCE_SIM_MUTANTS` limits the

@@ -177,7 +177,6 @@ async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, plan: Pl
         Holder::ManualGuard => {
             let guard = request.auto_extend(false).acquire().await.expect("a free lock");
             keep_extending(caller, ttl, async || guard.extend(ttl).await.map(drop)).await?;
-            // Its keys may expire while the release is under way (`R31`).
             caller.clock.sleep(guard.remaining().saturating_sub(TICK * 2)).await;
             guard.release().await
         }
@@ -247,9 +246,34 @@ async fn keep_extending(
     Ok(())
 }
 
+/// Releases a guard just before its deadline, so slowly that its keys expire first (`R31`). Returns the checker's
+/// errors.
+pub(crate) fn release_behind_expiry(mutants: Mutants) -> Vec<String> {
+    let mut config = WorldConfig { nodes: 3, ..world_config(1, 1_000, 500) };
+    config.lock.mutants = mutants;
+    let mut harness = Harness::with_config(config);
+    let client = harness.client(|builder| builder.ttl(SECOND * 2).node_timeout(SECOND * 2));
+    harness.warm_up(&client, SECOND * 2);
+    let guard =
+        harness.call(&client, async |caller| caller.locks.lock("r").auto_extend(false).await.expect("free"));
+    // The keys outlive the deadline by the drift margin, which is a third of a second.
+    (0..3).for_each(|node| harness.world.set_latency(client.host, Host::Node(node), SECOND * 2 / 5));
+    harness.call(&client, async move |caller| {
+        caller.clock.sleep(guard.remaining().saturating_sub(TICK)).await;
+        guard.release().await
+    });
+    harness.run_for(SECOND * 2);
+    checker::check(&harness.world.log.take(), &harness.world).errors()
+}
+
 /// The command that repeats a run.
 pub(crate) fn replay_command(seed: u64) -> String {
     format!("replay: REDFENCE_SIM_SEED={seed} cargo test --test sim -- runs_on_slow_nodes --nocapture")
+}
+
+#[test]
+fn keys_that_expire_during_a_release_are_no_loss() {
+    assert_eq!(release_behind_expiry(Mutants::NONE), Vec::<String>::new());
 }
 
 /// In this run, the last heartbeat reaches one node after the release, which is itself slow to reach the others.
