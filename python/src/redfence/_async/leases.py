@@ -368,7 +368,7 @@ class AsyncLocks:
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))
-        self._terms = {"max_hold": None, **terms}
+        self._terms: dict[str, Any] = {"max_hold": None, **terms}
         self._blocks: OpenBlocks[AsyncExitStack] = OpenBlocks()
 
     async def __aenter__(self) -> dict[str, AsyncLease]:

@@ -367,7 +367,7 @@ class Locks:
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))
-        self._terms = {"max_hold": None, **terms}
+        self._terms: dict[str, Any] = {"max_hold": None, **terms}
         self._blocks: OpenBlocks[ExitStack] = OpenBlocks()
 
     def __enter__(self) -> dict[str, Lease]:
