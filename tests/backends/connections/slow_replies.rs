@@ -7,7 +7,7 @@ use redfence::DistributedLock;
 use redfence::lock::ReleaseOutcome;
 use redfence::memory::SharedMemory;
 use redfence::memory::recipes::TaskQueue;
-use redfence_testing::{DEADLINE, Proxy, live};
+use redfence_testing::{DEADLINE, Proxy, eventually, live};
 use tokio::time::{sleep, timeout};
 
 use super::client::{Client, Settings};
@@ -18,6 +18,10 @@ const TTL: Duration = Duration::from_secs(30);
 const HOLD: Duration = Duration::from_secs(70);
 const BREAKAGE_AT: Duration = Duration::from_secs(28);
 const HOLDERS: usize = 20;
+/// What is left of a lease after a third of its validity, which is 84% of the TTL.
+const LEFT_AT_HEARTBEAT: Duration = Duration::from_millis(16_800);
+/// The delay that `docs/connections.md` allows at whatever moment a connection fails.
+const DELAY_WITH_FAILURE: Duration = Duration::from_secs(1);
 
 /// Keeps one lease for `HOLD`, and ends it. The error describes its loss.
 type Holder = LocalBoxFuture<'static, Result<(), String>>;
@@ -64,20 +68,35 @@ async fn extensions_find_and_confirm_a_slow_primary_together(kind: BackendKind) 
 #[live(on = BackendKind::ALL, within = HOLD * 2)]
 #[ignore = "long"]
 async fn holders_outlast_slow_replies(kind: BackendKind) {
-    hold_while_slow(kind, |_| {}).await;
+    hold_while_slow(kind, delay(kind), async |_| {}).await;
 }
 
 #[live(on = BackendKind::ALL, within = HOLD * 2)]
 #[ignore = "long"]
 async fn holders_outlast_slow_replies_and_a_reset(kind: BackendKind) {
-    hold_while_slow(kind, Proxy::reset).await;
+    hold_while_slow(kind, delay(kind), async |deployment| deployment.proxies().for_each(Proxy::reset)).await;
 }
 
 /// A statement of the PostgreSQL store waits for 10 s on a connection that dies under it, which can cost a claim.
 #[live(on = BackendKind::except(&[PostgresStore]), within = HOLD * 2)]
 #[ignore = "long"]
 async fn holders_outlast_slow_replies_and_silent_connections(kind: BackendKind) {
-    hold_while_slow(kind, Proxy::abandon).await;
+    hold_while_slow(kind, delay(kind), async |deployment| deployment.proxies().for_each(Proxy::abandon))
+        .await;
+}
+
+/// A failure costs most in the middle of an extension, whose earlier replies make the connection look alive.
+#[live(on = BackendKind::except(&[PostgresStore]), within = HOLD * 2)]
+#[ignore = "long"]
+async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: BackendKind) {
+    let abandon_after_a_reply = async |deployment: &Deployment| {
+        let requests = || deployment.proxies().map(Proxy::carried).sum::<usize>();
+        let before = requests();
+        eventually(TTL, || requests() > before).await;
+        sleep(DELAY_WITH_FAILURE * 3 / 2).await;
+        deployment.proxies().for_each(Proxy::abandon);
+    };
+    hold_while_slow(kind, DELAY_WITH_FAILURE, abandon_after_a_reply).await;
 }
 
 #[live(on = [BackendKind::RedisStore])]
@@ -108,16 +127,20 @@ async fn a_dead_connection_is_replaced_after_a_reply_that_took_most_of_the_timeo
     assert_eq!(read_when_idle().await, Ok(false), "after a fast reply, it costs none");
 }
 
-async fn hold_while_slow(kind: BackendKind, break_connections: fn(&Proxy)) {
+async fn hold_while_slow(
+    kind: BackendKind,
+    delay: Duration,
+    break_connections: impl AsyncFnOnce(&Deployment),
+) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     Client::connected(&deployment).await;
     let holders = start_holders(&deployment).await;
 
-    let slow_down = || deployment.proxies().for_each(|proxy| proxy.delay(Duration::ZERO, delay(kind)));
+    let slow_down = || deployment.proxies().for_each(|proxy| proxy.delay(Duration::ZERO, delay));
     slow_down();
     let breakage = async {
         sleep(BREAKAGE_AT).await;
-        deployment.proxies().for_each(break_connections);
+        break_connections(&deployment).await;
         slow_down();
     };
     let (outcomes, ()) = tokio::join!(join_all(holders), breakage);
@@ -169,7 +192,7 @@ async fn portable(locks: &DistributedLock, name: &str) -> Holder {
         let heartbeats = async {
             let mut errors = Vec::new();
             loop {
-                sleep(lease.remaining().saturating_sub(TTL * 2 / 3).max(TTL / 50)).await;
+                sleep(lease.remaining().saturating_sub(LEFT_AT_HEARTBEAT).max(TTL / 50)).await;
                 match timeout(lease.remaining(), lease.extend(TTL)).await {
                     Ok(Ok(_)) => errors.clear(),
                     Ok(Err(error)) if !lease.remaining().is_zero() => errors.push(error.to_string()),
