@@ -7,6 +7,7 @@ use redfence::DistributedLock;
 use redfence::lock::ReleaseOutcome;
 use redfence::memory::SharedMemory;
 use redfence::memory::recipes::TaskQueue;
+use redfence_proto::{Drift, Ttl};
 use redfence_testing::{DEADLINE, Proxy, eventually, live};
 use tokio::time::{sleep, timeout};
 
@@ -18,9 +19,7 @@ const TTL: Duration = Duration::from_secs(30);
 const HOLD: Duration = Duration::from_secs(70);
 const BREAKAGE_AT: Duration = Duration::from_secs(28);
 const HOLDERS: usize = 20;
-/// What is left of a lease after a third of its validity, which is 84% of the TTL.
-const LEFT_AT_HEARTBEAT: Duration = Duration::from_millis(16_800);
-/// The delay that `docs/connections.md` allows at whatever moment a connection fails.
+/// The delay that `docs/connections.md` allows together with a reconnection.
 const DELAY_WITH_FAILURE: Duration = Duration::from_secs(1);
 
 /// Keeps one lease for `HOLD`, and ends it. The error describes its loss.
@@ -188,11 +187,12 @@ async fn guard(locks: &DistributedLock, name: &str) -> Holder {
 /// Extends as a remote holder does, which gives its lease up at the deadline.
 async fn portable(locks: &DistributedLock, name: &str) -> Holder {
     let lease = locks.lock(name).ttl(TTL).timeout(DEADLINE).acquire_portable().await.expect("free");
+    let validity = TTL - Drift::default().margin(Ttl::from_duration(TTL).expect("a valid TTL"));
     async move {
         let heartbeats = async {
             let mut errors = Vec::new();
             loop {
-                sleep(lease.remaining().saturating_sub(LEFT_AT_HEARTBEAT).max(TTL / 50)).await;
+                sleep(lease.remaining().saturating_sub(validity * 2 / 3).max(TTL / 50)).await;
                 match timeout(lease.remaining(), lease.extend(TTL)).await {
                     Ok(Ok(_)) => errors.clear(),
                     Ok(Err(error)) if !lease.remaining().is_zero() => errors.push(error.to_string()),
