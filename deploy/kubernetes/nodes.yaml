@@ -59,7 +59,7 @@ spec:
             capabilities: {drop: [ALL]}
         # Only a client restores a node's vote. This one is always there, and keeps the pod unready until the node votes.
         - name: rejoin
-          image: redfence:0.9.0
+          image: redfence:0.10.0
           command: [redfence, serve, "--listen=unix:/tmp/socket", --node-credentials=/etc/redfence/nodes/password]
           envFrom:
             - configMapRef: {name: redfence}

@@ -30,7 +30,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: serve
-          image: redfence:0.9.0
+          image: redfence:0.10.0
           command: [redfence, serve]
           args:
             - --listen=0.0.0.0:7420
