@@ -1,6 +1,5 @@
 """The example that compacts a value and a file."""
 
-import os
 import runpy
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -8,7 +7,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from harness import guides
 from support import LIMIT
 
 import redfence
@@ -18,10 +16,7 @@ FILES = {"file": b"one\ntwo\n", "windows-file": "one\r\ntwo\r\n".encode("utf-16"
 
 
 def recipe(rf, name):
-    if EXAMPLE.exists():
-        return partial(runpy.run_path(str(EXAMPLE))[name], rf)
-    # tests/upgrade runs these tests on the manual of 0.8.0, which has the functions in its guide.
-    return guides.function("docs/guides/memory.md", name, rf=rf, os=os)
+    return partial(runpy.run_path(str(EXAMPLE))[name], rf)
 
 
 @pytest.fixture(params=["value", *FILES])

@@ -172,12 +172,7 @@ async def test_open_tasks_are_listed_in_pages(rf: redfence.Client, key: str) -> 
 
 
 def test_the_conversation_of_the_guide_keeps_the_messages_of_several_writers(rf: redfence.Client, key: str) -> None:
-    example = Path(__file__).parents[1] / "examples/conversation.py"
-    if example.exists():
-        program = example.read_text()
-    else:  # tests/upgrade runs this test on the manual of 0.8.0, which has the class in its guide.
-        page = (Path(__file__).parents[2] / "docs/guides/memory.md").read_text()
-        program = page.partition("## A long conversation")[2].split("```")[1].removeprefix("python")
+    program = (Path(__file__).parents[1] / "examples/conversation.py").read_text()
     guide: dict[str, Any] = {}
     exec(program, guide)
 

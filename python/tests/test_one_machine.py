@@ -137,7 +137,7 @@ def pretend_version(directory: Path, version: str) -> None:
 
 def test_an_older_server_is_replaced_and_its_leases_continue(tmp_path: Path) -> None:
     with redfence.shared(directory=tmp_path) as rf, rf.lock("a", ttl=300) as lease:
-        for version, is_replaced in [("99.0.0", False), ("0.8.0", True), ("0.7.0", True), ("0.3.10", True)]:
+        for version, is_replaced in [("99.0.0", False), ("0.9.0", True), ("0.8.0", True), ("0.3.10", True)]:
             server = pid(tmp_path)
             pretend_version(tmp_path, version)
             with redfence.shared(directory=tmp_path) as other:
@@ -151,7 +151,7 @@ def test_a_running_client_replaces_an_older_server_that_another_has_started(tmp_
         os.kill(pid(tmp_path), signal.SIGKILL)
         eventually(lambda: subprocess.run([binary(), "list", "--shared", tmp_path], check=False).returncode == 0)
         older = pid(tmp_path)
-        pretend_version(tmp_path, "0.8.0")
+        pretend_version(tmp_path, "0.9.0")
         assert not rf.locked("a")
         assert pid(tmp_path) != older
 
@@ -203,13 +203,13 @@ def test_an_older_server_stays_until_no_lease_would_end_with_it(tmp_path: Path, 
     with redfence.shared(directory=tmp_path) as rf:
         server = pid(tmp_path)
         with getattr(rf, kind)("a", ttl=300) as lease:
-            pretend_version(tmp_path, "0.8.0")
+            pretend_version(tmp_path, "0.9.0")
             with redfence.shared(directory=tmp_path) as other:
                 assert other.locked("b") is False
-                with pytest.raises(redfence.Unsupported, match="has version 0.8.0; it is replaced when"):
+                with pytest.raises(redfence.Unsupported, match="has version 0.9.0; it is replaced when"):
                     other.transport.call("GET", "/v1/a-later-call")
             doctor = subprocess.run([binary(), "doctor", f"--shared={tmp_path}"], capture_output=True, check=False)
-            assert doctor.returncode == 1 and b"has version 0.8.0" in doctor.stdout
+            assert doctor.returncode == 1 and b"has version 0.9.0" in doctor.stdout
             renewed(lease)
             assert pid(tmp_path) == server
         eventually(lambda: (tmp_path / "server.pid").read_text().strip() not in ("", str(server)))
@@ -222,7 +222,7 @@ def test_an_older_server_stays_if_its_successor_would_lack_its_locks(
 ) -> None:
     with redfence.shared(directory=tmp_path) as rf, rf.lock("a", ttl=300):
         server = pid(tmp_path)
-        pretend_version(tmp_path, "0.8.0")
+        pretend_version(tmp_path, "0.9.0")
         (tmp_path / "config.toml").write_text(setting)
         monkeypatch.setenv("REDFENCE_CONFIG", str(tmp_path / "config.toml"))
         with redfence.shared(directory=tmp_path) as other:
@@ -232,19 +232,19 @@ def test_an_older_server_stays_if_its_successor_would_lack_its_locks(
 def test_an_older_server_with_the_only_copy_of_the_memory_stays(tmp_path: Path) -> None:
     with redfence.shared(directory=tmp_path, store="in-process") as rf:
         rf.memory.write("plan", "draft")
-        pretend_version(tmp_path, "0.8.0")
+        pretend_version(tmp_path, "0.9.0")
         with redfence.shared(directory=tmp_path, store="in-process") as other:
             assert other.memory.get("plan") == "draft"
 
 
-@pytest.mark.parametrize("version", ["0.7.0", "0.3.10"])
+@pytest.mark.parametrize("version", ["0.8.0", "0.3.10"])
 def test_a_server_that_is_too_old_and_cannot_be_replaced_is_refused_and_stays(tmp_path: Path, version: str) -> None:
     with redfence.shared(directory=tmp_path, store="in-process") as rf:
         rf.memory.write("plan", "draft")
         server = pid(tmp_path)
         pretend_version(tmp_path, version)
         for connect in (redfence.shared, redfence.shared_async):
-            with pytest.raises(redfence.Unsupported, match="0.8.0"):
+            with pytest.raises(redfence.Unsupported, match="0.9.0"):
                 connect(directory=tmp_path, store="in-process")
         assert rf.memory.get("plan") == "draft"
         assert pid(tmp_path) == server
@@ -260,12 +260,12 @@ async def test_a_running_client_refuses_a_server_that_is_too_old(tmp_path: Path,
         eventually(lambda: not any(servers_of(tmp_path)))
         with redfence.shared(directory=tmp_path, store="in-process") as other:
             other.memory.write("plan", "draft")
-            pretend_version(tmp_path, "0.7.0")
-            with pytest.raises(redfence.Unsupported, match="older than 0.8.0"):
-                await done(client.memory.write("plan", "overwritten"))
-            with pytest.raises(redfence.Unsupported, match="older than 0.8.0"):
-                await done(client.acquire("a", wait=LIMIT))
             pretend_version(tmp_path, "0.8.0")
+            with pytest.raises(redfence.Unsupported, match="older than 0.9.0"):
+                await done(client.memory.write("plan", "overwritten"))
+            with pytest.raises(redfence.Unsupported, match="older than 0.9.0"):
+                await done(client.acquire("a", wait=LIMIT))
+            pretend_version(tmp_path, "0.9.0")
             assert await done(client.memory.get("plan")) == "draft"
 
 
@@ -277,7 +277,7 @@ def use_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> 
     monkeypatch.setenv("REDFENCE_BIN", str(program))
 
 
-@pytest.mark.parametrize("announcement", ['{"version": "0.7.0"}', "unix:/a/socket"])
+@pytest.mark.parametrize("announcement", ['{"version": "0.8.0"}', "unix:/a/socket"])
 def test_a_server_that_an_old_program_accepts_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, announcement: str
 ) -> None:
@@ -294,13 +294,13 @@ def test_a_server_that_an_old_program_accepts_is_refused(
         "warnings": [],
     }
     use_script(tmp_path, monkeypatch, f"echo '{json.dumps(report, separators=(',', ':'))}'")
-    with pytest.raises(redfence.Unsupported, match="older than 0.8.0.*REDFENCE_BIN"):
+    with pytest.raises(redfence.Unsupported, match="older than 0.9.0.*REDFENCE_BIN"):
         redfence.shared(directory=tmp_path)
 
 
 def test_a_program_that_cannot_attach_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use_script(tmp_path, monkeypatch, "echo \"error: unrecognized subcommand 'attach'\" >&2; exit 2")
-    with pytest.raises(redfence.Unsupported, match="older than 0.8.0.*REDFENCE_BIN"):
+    with pytest.raises(redfence.Unsupported, match="older than 0.9.0.*REDFENCE_BIN"):
         redfence.shared(directory=tmp_path)
 
 

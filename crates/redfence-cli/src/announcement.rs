@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// The first release whose server has every call that this build makes.
-pub(crate) const OLDEST_SERVER: &str = "0.8.0";
+/// The first release whose server this build can use.
+pub(crate) const OLDEST_SERVER: &str = "0.9.0";
 
 /// What a ready server writes to its lock file.
 #[derive(Clone, Debug, Serialize, Deserialize)]

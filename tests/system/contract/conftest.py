@@ -30,7 +30,7 @@ def pytest_addoption(parser):
     parser.addoption("--count", default=3000, type=int, help="the final counter of the drill; a multiple of 4")
     parser.addoption("--seeds", default="1-6", type=seeds, help="the seeds of the soak, such as 7 or 1-20,31")
     parser.addoption("--seconds", default=60, type=seconds, help="a seed of the soak has faults for half of them")
-    parser.addoption("--release", help="a release whose binary and package the soak uses, such as 0.8.0")
+    parser.addoption("--release", help="a release whose binary and package the soak uses, such as 0.9.0")
 
 
 def pytest_generate_tests(metafunc):

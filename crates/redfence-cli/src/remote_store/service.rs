@@ -31,7 +31,6 @@ pub(crate) struct StoreService {
 struct Registration {
     embedder: Embedder,
     model: String,
-    has_prefixes: bool,
     connection: Weak<()>,
 }
 
@@ -140,12 +139,6 @@ impl StoreService {
             Request::PurgeExpired(limit) => encoded(store.purge_expired(limit).await),
             Request::PurgeHistory => encoded(store.purge_history().await),
             Request::Ready => encoded(store.ready().await),
-            // Before it sends a value, a client asks for no piece, to learn whether there is a service.
-            Request::Embed { pieces: 0, checks_prefixes: false, .. }
-                if self.in_use(None).is_some_and(|service| service.has_prefixes) =>
-            {
-                encoded(Ok(Ok::<_, String>(None::<()>)))
-            }
             Request::Embed { text, pieces, .. } => {
                 encoded(Ok(self.embed(&text, pieces).await.map_err(|error| error.problem().to_owned())))
             }
@@ -163,7 +156,6 @@ impl StoreService {
     ) -> Result<Option<String>, StoreError> {
         let embedder = Embedder::new(&url, &model, key.as_deref());
         let embedder = embedder.map_err(|error| StoreError::Invalid { problem: error.to_string() })?;
-        let has_prefixes = !prefixes.is_empty();
         let mut embedder = embedder.prefixes(prefixes);
         if let Some(bytes) = piece_bytes {
             embedder = embedder.piece_bytes(bytes as usize);
@@ -171,9 +163,7 @@ impl StoreService {
         if let Some(disclosure) = embedder.disclosure() {
             note!("a client has named a service: {disclosure}");
         }
-        Ok(self
-            .in_use(Some(Registration { embedder, model, has_prefixes, connection }))
-            .map(|current| current.model))
+        Ok(self.in_use(Some(Registration { embedder, model, connection })).map(|current| current.model))
     }
 }
 

@@ -54,8 +54,8 @@ pub(super) enum Request {
     Embed {
         text: String,
         pieces: usize,
-        /// A client of 0.5.0 would send a value whatever its key.
-        #[serde(default)]
+        /// Always true. Otherwise, a server of 0.9.0 would hide a service that has prefixes.
+        #[serde(skip_deserializing)]
         checks_prefixes: bool,
     },
     Register(EmbeddingsService),

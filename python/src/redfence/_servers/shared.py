@@ -29,7 +29,7 @@ from .settings import Settings
 EXIT_CONFIGURATION = 78
 
 # The first release whose shared server this client can use.
-OLDEST_SERVER = "0.8.0"
+OLDEST_SERVER = "0.9.0"
 
 # How long a process that cannot restart the server waits for another to do so, as during an upgrade.
 RESTART_TIMEOUT = 5.0
