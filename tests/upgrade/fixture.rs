@@ -78,6 +78,10 @@ impl Fixture {
         Self::all().into_iter().filter(|fixture| fixture.is_since_0_7_0()).collect()
     }
 
+    pub(crate) fn is_since_0_9_0(self) -> bool {
+        self.is_since_0_7_0() && !matches!(self.release, "0.7.0" | "0.8.0")
+    }
+
     pub(crate) fn path(self, file: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.commit).join(file)
     }

@@ -81,10 +81,10 @@ async fn export(fixture: Fixture) -> Result {
         since_0_5_0::check_backoff(&memory).await?;
     }
     if fixture.is_since_0_6_0() {
-        since_0_6_0::check_export(&memory).await?;
+        since_0_6_0::check_export(fixture, &memory).await?;
     }
     if fixture.is_since_0_7_0() {
-        since_0_7_0::check_export(&memory).await?;
+        since_0_7_0::check_export(fixture, &memory).await?;
     }
     check_repeated_calls(&memory).await?;
     let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
@@ -135,7 +135,7 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
         keys.extend(since_0_7_0::KEYS);
         if has_vector_search {
             keys.push(since_0_7_0::PIECES);
-            since_0_7_0::check_pieces(store.as_ref()).await?;
+            since_0_7_0::check_pieces(fixture, store.as_ref()).await?;
         }
         if name != "redis" {
             keys.extend(since_0_7_0::TRANSACTION);
@@ -160,7 +160,7 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
         since_0_5_0::check_import_mark(memory.store().as_ref()).await?;
     }
     if fixture.is_since_0_6_0() {
-        since_0_6_0::check_store(&memory).await?;
+        since_0_6_0::check_store(fixture, &memory).await?;
     }
     if fixture.is_since_0_7_0() {
         since_0_7_0::check_store(&memory).await?;

@@ -28,23 +28,23 @@ pub(crate) const MODELS: [&str; 3] = ["models/marked", "models/opted-out", "mode
 /// `tests/upgrade/test_claim_reads.py` tests that.
 pub(crate) const READ_UNDER_CLAIM: &str = "findings";
 
-pub(crate) async fn check_store(memory: &SharedMemory) -> Result {
+pub(crate) async fn check_store(fixture: Fixture, memory: &SharedMemory) -> Result {
     check_read_versions(memory.store().as_ref()).await?;
     check_priority(memory).await?;
-    check_recipes(memory).await
+    check_recipes(fixture, memory).await
 }
 
 /// An export has no read versions or priorities, and no embeddings of another dimension.
-pub(crate) async fn check_export(memory: &SharedMemory) -> Result {
+pub(crate) async fn check_export(fixture: Fixture, memory: &SharedMemory) -> Result {
     let store = memory.store().as_ref();
     check_sources(store, SourceState::Outdated).await?;
     assert_eq!(awaiting_repair(store, "wide").await?[..2], ["models/marked", "models/wide"]);
-    check_recipes(memory).await
+    check_recipes(fixture, memory).await
 }
 
-async fn check_recipes(memory: &SharedMemory) -> Result {
+async fn check_recipes(fixture: Fixture, memory: &SharedMemory) -> Result {
     check_claim_floors(&TaskQueue::new(memory.clone(), "floors")).await?;
-    check_uncounted_claims(memory).await?;
+    check_uncounted_claims(fixture, memory).await?;
     check_task_errors(&TaskQueue::new(memory.clone(), "errors")).await?;
     check_tied_reservation(memory).await?;
     check_refused_results(memory).await
@@ -100,8 +100,10 @@ async fn check_claim_floors(queue: &TaskQueue) -> Result {
 }
 
 /// Neither the numbers of a cancelled task nor an interrupted claim count, so each task has two attempts left.
-async fn check_uncounted_claims(memory: &SharedMemory) -> Result {
-    for (name, attempts, numbers) in [("added again", 1, [5, 6]), ("interrupted", 0, [2, 3])] {
+async fn check_uncounted_claims(fixture: Fixture, memory: &SharedMemory) -> Result {
+    // Earlier releases began a task's numbers at a multiple of its limit on attempts.
+    let added_again = if fixture.is_since_0_9_0() { [4, 5] } else { [5, 6] };
+    for (name, attempts, numbers) in [("added again", 1, added_again), ("interrupted", 0, [2, 3])] {
         let queue = TaskQueue::new(memory.clone(), name);
         let open = queue.list_open(None, 10).await?.tasks;
         assert!(matches!(&open[..], [task] if task.claims == attempts), "{name}: {open:?}");

@@ -11,8 +11,8 @@ use redfence::memory::{
     SharedMemory, SourceState, Store, Written, removed_keys,
 };
 
-use crate::upgrade::Result;
 use crate::upgrade::stores::LONG_TTL;
+use crate::upgrade::{Fixture, Result};
 
 /// The keys that every store has gained.
 pub(crate) const KEYS: [&str; 7] = [
@@ -49,13 +49,13 @@ pub(crate) async fn check_store(memory: &SharedMemory) -> Result {
 }
 
 /// An export has no operation IDs, so only the outcome in its receipt confirms a write.
-pub(crate) async fn check_export(memory: &SharedMemory) -> Result {
+pub(crate) async fn check_export(fixture: Fixture, memory: &SharedMemory) -> Result {
     let store = memory.store().as_ref();
     let unconditional =
         Idempotency::new("write-1", "request").commit(store, Put::set("once", b"once")).await?;
     assert_eq!(unconditional, KeyedWrite::Applied { version: 0 });
     assert_eq!(entry(store, "once").await?.version, 1);
-    check_pieces(store).await?;
+    check_pieces(fixture, store).await?;
     check_values_and_tasks(memory).await
 }
 
@@ -205,9 +205,14 @@ async fn check_retry_after_permanent_failure(queue: &TaskQueue) -> Result {
 }
 
 /// The model `length` has given each piece the vector `[length, 1]`, and a search uses the nearest.
-pub(crate) async fn check_pieces(store: &dyn Store) -> Result {
+pub(crate) async fn check_pieces(fixture: Fixture, store: &dyn Store) -> Result {
     let long = entry(store, PIECES).await?;
-    assert_eq!(long.embeddings, [[1019.0, 1.0], [1008.0, 1.0], [285.0, 1.0]]);
+    let lengths: &[f32] = if fixture.is_since_0_9_0() {
+        &[494.0, 504.0, 504.0, 504.0, 306.0]
+    } else {
+        &[1019.0, 1008.0, 285.0]
+    };
+    assert_eq!(long.embeddings, Vec::from_iter(lengths.iter().map(|length| [*length, 1.0])));
     let source = long.source.ok_or("no source")?;
     assert_eq!((source.state, source.model.as_str()), (SourceState::Current, "length"));
 
@@ -215,7 +220,7 @@ pub(crate) async fn check_pieces(store: &dyn Store) -> Result {
     query.model = Some("length".to_owned());
     let found = store.search(&query).await?.entries;
     let score = found.first().and_then(|entry| entry.score).ok_or("not ranked")?;
-    let of_last_piece = 1.0 / f64::from(long.embeddings[2][0]).hypot(1.0);
+    let of_last_piece = 1.0 / f64::from(lengths[lengths.len() - 1]).hypot(1.0);
     assert!((score - of_last_piece).abs() < 1e-5, "{score}");
     Ok(())
 }

@@ -88,6 +88,14 @@ def test_tokens_continue_from_the_log(serve, lease):
         assert acquire(http, "released").raise_for_status().json()["token"] > lease["token"]
 
 
+@since("0.9.0")
+def test_the_memory_continues(serve, lease):
+    with serve(60) as http:
+        assert http.get("/v1/memory/plan").text == "recorded"
+        written = http.put("/v1/memory/plan", content="revised", headers={"redfence-lease": lease["lease_id"]})
+        assert written.raise_for_status().json()["version"] == 2
+
+
 @since("0.4.0")
 def test_a_reader_excludes_writers_until_it_expires(serve, recorded):
     slot = json.loads((recorded / "reader.json").read_text())["resource"]

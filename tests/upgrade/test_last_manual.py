@@ -42,7 +42,7 @@ PYTHON_TESTS = {
     "test_manual": "not test_upgrading",
     "test_memory": "test_the_conversation_of_the_guide",
     "test_min_hold": "test_the_example_runs_once",
-    "test_node_example": "test_the_guide_runs and compiled",
+    "test_node_example": "test_the_guide_runs",
     "test_one_machine_guide": "",
     "test_readme": "test_three_agents",
     "test_repeated_block": "",

@@ -73,13 +73,13 @@ def test_only_the_values_that_lack_an_embedding_of_the_model_are_sent(http, sent
 
 
 @since("0.7.0")
-def test_a_text_keeps_its_pieces_until_it_is_replaced(http):
+def test_a_text_keeps_its_pieces_until_it_is_replaced(http, release):
     def lengths():
         [found] = search(http, "pieces/", vector=[1, 0], embeddings=True)["items"]
         return len(found["value"]), [length for length, _ in found["embeddings"]]
 
     whole, pieces = lengths()
-    assert (len(pieces), sum(pieces)) == (3, whole)
+    assert (len(pieces), sum(pieces)) == (3 if release.version in ("0.7.0", "0.8.0") else 5, whole)
     http.put("/v1/memory/pieces%2Flong", content="short", headers={"if-match": '"1"'}).raise_for_status()
     assert lengths() == (5, [5])
 

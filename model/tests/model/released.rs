@@ -1,6 +1,6 @@
 //! The traces that earlier releases have saved still open.
 //!
-//! Each folder in `testdata` is named after the commit of the release that wrote its files; see
+//! Each folder in `testdata` is named after the commit of the first release that wrote its files; see
 //! `docs/upgrading.md`. Never regenerate them.
 
 use redfence_model::explorer::trace::{MarkKind, Trace};
@@ -9,9 +9,29 @@ use serde_json::{Value, json};
 
 use crate::cli::{explore, text};
 
-/// Oldest first, from 0.1.0.
-const RELEASES: [&str; 8] =
-    ["3f761c1", "efecec4", "7857852", "65bacf0d", "8471ae65", "3c2cf8d5", "e7ac5613", "5bdfeb01"];
+/// Each release, and the folder with the same bytes that it saves for `s12-plain-delete`.
+const PLAIN_DELETE: [(&str, &str); 9] = [
+    ("0.1.0", "3f761c1"),
+    ("0.2.0", "efecec4"),
+    ("0.3.0", "7857852"),
+    ("0.4.0", "7857852"),
+    ("0.5.0", "7857852"),
+    ("0.6.0", "3c2cf8d5"),
+    ("0.7.0", "3c2cf8d5"),
+    ("0.8.0", "3c2cf8d5"),
+    ("0.9.0", "3c2cf8d5"),
+];
+
+/// The same for `s10-pause-after-check`, which is recorded since 0.3.0.
+const PAUSE_AFTER_CHECK: [(&str, &str); 7] = [
+    ("0.3.0", "7857852"),
+    ("0.4.0", "65bacf0d"),
+    ("0.5.0", "65bacf0d"),
+    ("0.6.0", "3c2cf8d5"),
+    ("0.7.0", "3c2cf8d5"),
+    ("0.8.0", "3c2cf8d5"),
+    ("0.9.0", "3c2cf8d5"),
+];
 
 fn path(name: &str) -> String {
     format!("{}/tests/testdata/{name}.json", env!("CARGO_MANIFEST_DIR"))
@@ -27,8 +47,8 @@ fn open(name: &str) -> Trace {
 
 #[test]
 fn a_trace_of_each_release_opens() {
-    for release in RELEASES {
-        let trace = open(&format!("{release}/s12-plain-delete-release-safety"));
+    for (release, folder) in PLAIN_DELETE {
+        let trace = open(&format!("{folder}/s12-plain-delete-release-safety"));
         assert_eq!(trace.mutant.as_deref(), Some("plain-delete"), "{release}");
         let last = trace.steps.last().expect("a step");
         assert_eq!(last.after.violated, ["release-safety"], "{release}");
@@ -55,13 +75,21 @@ fn assert_kept(released: &Value, current: &Value, at: &str) {
 
 #[test]
 fn a_trace_of_0_3_0_or_later_loses_no_field() {
-    for release in &RELEASES[2..] {
-        for trace in ["s10-pause-after-check-no-lost-update", "s12-plain-delete-release-safety"] {
-            let name = format!("{release}/{trace}");
+    let traces = [
+        ("s10-pause-after-check-no-lost-update", &PAUSE_AFTER_CHECK[..]),
+        ("s12-plain-delete-release-safety", &PLAIN_DELETE[2..]),
+    ];
+    for (trace, releases) in traces {
+        for (release, folder) in releases {
+            let name = format!("{folder}/{trace}");
             let released =
                 serde_json::from_slice(&std::fs::read(path(&name)).expect("a fixture")).expect("JSON");
             let current = open(&name).to_json().expect("JSON");
-            assert_kept(&released, &serde_json::from_str(&current).expect("JSON"), &name);
+            assert_kept(
+                &released,
+                &serde_json::from_str(&current).expect("JSON"),
+                &format!("{release}: {trace}"),
+            );
         }
     }
 }
