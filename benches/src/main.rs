@@ -14,6 +14,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 use redfence_testing as support;
+use tables::used_store::Call;
 
 #[derive(Parser)]
 #[command(about = "What a lock costs, beside minimal loops and other locks")]
@@ -32,7 +33,7 @@ struct Args {
     /// Draws what grows, as SVG.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
-    /// For `recipes` and `aging`: the stores to measure.
+    /// For `updates`, `recipes` and `aging`: the stores to measure.
     #[arg(long, value_delimiter = ',', default_value = "sqlite,redis,postgres")]
     stores: Vec<tables::recipes::StoreKind>,
     /// For `recipes`: the number of other keys, and of completed tasks.
@@ -60,7 +61,7 @@ enum Table {
     Rounds,
     /// Clients that count together: time, waits, changes of owner.
     Counter,
-    /// Increments of one key in a Redis store, on loopback and with 1 ms added.
+    /// Increments of one key in a Redis store, on loopback and with 1 ms added; and in each store after 100,000 writes.
     Updates,
     /// Processes that wait for one lock: order, shares, scripts per turn.
     Waiters,
@@ -80,7 +81,7 @@ enum Table {
     Peers,
     /// Searches through a store, beside direct queries.
     Search,
-    /// Claims and listings in a large store, and many callers of one budget.
+    /// Claims and listings in a large store, many callers of one budget, and tasks after 100,000 writes.
     Recipes,
     /// Locks, updates and tasks after one and ten times the history.
     Aging,
@@ -116,6 +117,7 @@ fn main() {
     }
     if is_selected(Table::Updates) {
         tables::updates::report(args.rounds);
+        tables::used_store::report(Call::Update, args.rounds, &args.stores);
     }
     if is_selected(Table::Waiters) {
         tables::waiters::report(args.rounds);
@@ -145,6 +147,7 @@ fn main() {
     }
     if is_selected(Table::Recipes) {
         tables::recipes::report(args.rounds, &args.stores, args.keys);
+        tables::used_store::report(Call::Task, args.rounds, &args.stores);
     }
     if is_selected(Table::Aging) {
         tables::aging::report(args.rounds, &args.stores, args.orders);

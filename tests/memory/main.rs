@@ -39,6 +39,8 @@ mod sql_mutants;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod vector_index;
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
+mod visited_rows;
 mod write_rate;
 
 fn main() {

@@ -20,4 +20,5 @@ pub(crate) mod releases;
 pub(crate) mod rounds;
 pub(crate) mod search;
 pub(crate) mod updates;
+pub(crate) mod used_store;
 pub(crate) mod waiters;

@@ -39,7 +39,7 @@ pub(crate) fn report(rounds: usize, kinds: &[StoreKind], size: usize) {
 /// Fills a store with this many copies of its template keys. It also owns the store's server or folder.
 type Loader = Box<dyn Fn(usize)>;
 
-async fn start(kind: StoreKind) -> (SharedMemory, Loader) {
+pub(super) async fn start(kind: StoreKind) -> (SharedMemory, Loader) {
     let (url, loader): (_, Loader) = match kind {
         StoreKind::Sqlite => {
             let folder = tempfile::tempdir().expect("a folder");
@@ -151,14 +151,14 @@ async fn fill((memory, load): &(SharedMemory, Loader), size: usize) {
     }
 }
 
-async fn timed<T>(times: &mut Vec<Duration>, work: impl Future<Output = T>) -> T {
+pub(super) async fn timed<T>(times: &mut Vec<Duration>, work: impl Future<Output = T>) -> T {
     let stopwatch = Stopwatch::start();
     let result = work.await;
     times.push(stopwatch.elapsed());
     result
 }
 
-fn row(kind: StoreKind, case: &str, times: [Vec<Duration>; 2]) {
+pub(super) fn row(kind: StoreKind, case: &str, times: [Vec<Duration>; 2]) {
     let [base, other] = times.map(|mut times| {
         times.sort();
         times[times.len() / 2]

@@ -19,8 +19,10 @@ use crate::proto::FencingToken;
 /// [`NEVER_PRUNED`](crate::memory::builtin::upgrade::NEVER_PRUNED).
 const ADD_TIMESTAMP_COLUMN: &str = "ALTER TABLE applied ADD COLUMN recorded INTEGER;
     CREATE INDEX applied_age ON applied (recorded) WHERE version < 9223372036854775807";
-const EXPIRABLE_OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
-    WHERE version < 9223372036854775807";
+const UNSTAMPED_OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
+    WHERE version < 9223372036854775807 AND recorded IS NULL LIMIT ?1";
+const EXPIRED_OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
+    WHERE version < 9223372036854775807 AND recorded <= ?2 LIMIT ?1";
 
 /// Adds the versions that tokens have read; the first transaction that needs them runs this. They have a table of
 /// their own, because clients of 0.5.0 insert into `lock_mark` by position. Those clients leave a row behind when
@@ -82,14 +84,19 @@ impl SqliteTables<'_> {
     /// up to `limit` expired IDs. Returns both counts.
     fn expire_operation_ids(&self, now: i64, limit: usize) -> Result<(usize, usize), JobError> {
         self.extend_schema("applied_age", ADD_TIMESTAMP_COLUMN)?;
-        let change = |action: &str, condition: &str, time: i64| {
-            let sql = format!(
-                "{action} WHERE (entry, version) IN ({EXPIRABLE_OPERATIONS} AND {condition} LIMIT ?2)"
-            );
-            self.0.prepare_cached(&sql)?.execute(params![time, i64::try_from(limit).unwrap_or(i64::MAX)])
-        };
-        let timestamped = change("UPDATE applied SET recorded = ?1", "recorded IS NULL", now)?;
-        Ok((timestamped, change("DELETE FROM applied", "recorded <= ?1", history_cutoff(now))?))
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+        // Change each row by its primary key. For `WHERE (entry, version) IN (..)`, SQLite may scan the whole table.
+        let primary_key = |row: &Row<'_>| Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?));
+        let unstamped = self.all(UNSTAMPED_OPERATIONS, params![limit], primary_key)?;
+        for (entry, version) in &unstamped {
+            let sql = "UPDATE applied SET recorded = ?3 WHERE entry = ?1 AND version = ?2";
+            self.execute(sql, params![entry, version, now])?;
+        }
+        let expired = self.all(EXPIRED_OPERATIONS, params![limit, history_cutoff(now)], primary_key)?;
+        for (entry, version) in &expired {
+            self.execute("DELETE FROM applied WHERE entry = ?1 AND version = ?2", params![entry, version])?;
+        }
+        Ok((unstamped.len(), expired.len()))
     }
 
     /// Runs `statements`, unless the schema already has the object `name`.

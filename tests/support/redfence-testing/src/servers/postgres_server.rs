@@ -293,7 +293,8 @@ impl PostgresServer {
         process.as_mut().is_none_or(KillOnDrop::has_ended)
     }
 
-    fn read_log(&self) -> String {
+    /// What the server has logged since its last start.
+    pub fn read_log(&self) -> String {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
