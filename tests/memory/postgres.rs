@@ -386,6 +386,23 @@ async fn a_write_does_not_reread_the_rows_that_earlier_writes_deleted(kind: Stor
     assert!(reads.iter().all(|(_, scans, entries)| *entries < 4 * scans), "scans and entries: {reads:?}");
 }
 
+/// The server is dedicated, so that its sessions have run nothing else.
+#[cfg(target_os = "linux")]
+#[live(multi_thread, on = StoreKind::POSTGRES)]
+async fn the_longest_list_of_a_filter_takes_less_than_400_mib(kind: StoreKind) {
+    let fixture = Fixture::start_dedicated(kind).await;
+    let store = fixture.open().await;
+    write(&*store, "orders/1", set(br#"{"id": 7}"#, 1)).await;
+    let filter = serde_json::json!({"id": {"$in": Vec::from_iter(0..1_000_000)}});
+    let query = Query::prefix("orders/").filter(redfence::memory::Filter::parse(&filter).expect("a filter"));
+    assert_eq!(store.search(&query).await.expect("a page").entries.len(), 1);
+
+    let peak = r"SELECT max(substring(pg_read_file('/proc/' || pid || '/status', 0, 9999) FROM 'VmHWM:\s*(\d+)')::int)
+        FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+    let kib: i32 = admin_client(&fixture).await.query_one(peak, &[]).await.expect("a session").get(0);
+    assert!(kib < 400 << 10, "a session has taken {} MiB", kib >> 10);
+}
+
 #[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn libpq_parameters_work_or_are_named(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;

@@ -233,7 +233,8 @@ impl SearchStatement {
                 let values = self.bind(values, Type::TEXT_ARRAY);
                 // `= ANY` would scan the array for each row. This form is a hashed subplan: `IS` keeps the planner
                 // from making a join of it, and the inner subquery hides a size that it would refuse to hash.
-                format!("(coalesce({field}, 'null') IN (SELECT unnest((SELECT {values}::jsonb[])))) {test}")
+                // Each element is cast by itself: a cast of the array keeps 2 kB of parser state for every element.
+                format!("(coalesce({field}, 'null') IN (SELECT unnest((SELECT {values}))::jsonb)) {test}")
             }
             Predicate::Compare { bound, ordering, inclusive } => {
                 let operator =
