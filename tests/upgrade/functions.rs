@@ -13,6 +13,13 @@ use crate::upgrade::{Fixture, Result, since_0_7_0};
 const CREATE_USER: &str = "CREATE USER app;
     GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
 
+/// What a client of the store's release sends to write `total` under the locks `orders/0` to `orders/39`, with the token 5.
+const WRITES_OF_40_LOCKS: &str = "SELECT count(*) FROM generate_series(0, 39) n, LATERAL redfence_commit(
+      '10000', uuid_send(gen_random_uuid()), 'redlock', NULL, 0, '{total}', '{set}', '{x}', '{NULL}', '{x}', '{NULL}',
+      '{5}', ARRAY[('orders/' || n)::bytea], '{0}', '{}', '{f}', '{NULL}', ARRAY[''::bytea], '{f}', '{0}', '{NULL}',
+      '{NULL}', '{NULL}', '{f}', '{6}')
+    WHERE answer = 'ok'";
+
 /// The releases whose functions record no read versions.
 fn with_old_functions() -> Vec<Fixture> {
     Fixture::with_schema(2).into_iter().filter(|fixture| !fixture.is_since_0_6_0()).collect()
@@ -28,8 +35,21 @@ async fn postgres_functions(fixture: Fixture) -> Result {
     let server = PostgresServer::start();
     let user = open_as_user(fixture, &server).await?;
     assert!(has_old_functions(&user).await?);
-    // This is the loss that the finding warns of.
-    assert_eq!(write_after_an_update(&user, "before").await?, Written::Applied { version: 2 });
+    // Under these functions, a holder's write would erase the update that follows its read.
+    assert_eq!(user.write("before", Change::set(b"update")).await?, Written::Applied { version: 1 });
+    let refusals = [
+        user.read("before", Some(&fence(5))).await.map(drop),
+        user.write("before", Change::set(b"holder").under(&fence(5))).await.map(drop),
+        user.write("before", Change::remove().under(&fence(5)).expecting(1)).await.map(drop),
+    ];
+    for refusal in refusals {
+        let error = refusal.expect_err("a fenced call is refused");
+        assert!(
+            !error.is_retryable() && error.with_causes().contains("redfence memory upgrade"),
+            "{error:?}"
+        );
+    }
+    assert_eq!(user.read("before", None).await?, Read::Value { value: b"update".to_vec(), version: 1 });
 
     let url = PostgresServer::url_at(server.addr(), "postgres");
     let owner = PostgresStore::open_within(&url, DEADLINE * 10).await?;
@@ -43,7 +63,8 @@ async fn postgres_functions(fixture: Fixture) -> Result {
         assert_eq!(store.read(key, None).await?, Read::Value { value: b"update".to_vec(), version: 1 });
     }
     // The tokens that the old functions recorded still count.
-    assert_eq!(owner.read("before", Some(&fence(4))).await?, Read::Fenced { seen: fence(5).token });
+    let earlier = Fence::new(BackendId::new("redlock"), FencingToken::from_wire(4));
+    assert_eq!(owner.read("value", Some(&earlier)).await?, Read::Fenced { seen: fixture.token() });
     Ok(())
 }
 
@@ -92,11 +113,9 @@ async fn postgres_keeps_the_marks_of_many_locks_across_the_upgrade(fixture: Fixt
     let server = PostgresServer::start();
     let user = open_as_user(fixture, &server).await?;
     let of_order = |order: u64, token| fence(token).for_lock(&format!("orders/{order}"));
-    for order in 0..80 {
-        if order == 40 {
-            PostgresStore::open_within(&PostgresServer::url_at(server.addr(), "postgres"), DEADLINE * 10)
-                .await?;
-        }
+    assert_eq!(server.sql(WRITES_OF_40_LOCKS), "40");
+    PostgresStore::open_within(&PostgresServer::url_at(server.addr(), "postgres"), DEADLINE * 10).await?;
+    for order in 40..80 {
         // The first write after the upgrade is under a lock whose mark is in the crowded row.
         let holder = if order == 40 { of_order(39, 5) } else { of_order(order, 5) };
         user.write("total", Change::set(b"x").under(&holder)).await?;

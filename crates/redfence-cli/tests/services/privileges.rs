@@ -182,6 +182,24 @@ async fn a_store_of_0_7_0_gets_the_scan_setting_from_its_owner_and_fails_no_othe
 }
 
 #[live(needs = require_postgres)]
+async fn a_store_of_0_5_0_refuses_fenced_calls_until_its_owner_upgrades_it() {
+    let database = Database::of(RELEASE_0_5_0);
+    let url = database.url("app");
+    redfence(&["memory", "abandon-import", "--store", &url]).expect(0);
+    redfence(&["doctor", "--store", &url]).expect(2);
+    assert!(
+        database.advice("app", "store-functions").unwrap().contains("redfence memory upgrade --store URL")
+    );
+    let folder = tempfile::tempdir().unwrap();
+    let export = folder.path().join("export.jsonl").display().to_string();
+    redfence(&["memory", "export", &export, "--store", &url]).expect(0);
+
+    database.upgrade("own").expect(0);
+    database.assert_usable("app").await;
+    assert_eq!(database.advice("app", "store-functions"), None);
+}
+
+#[live(needs = require_postgres)]
 fn an_upgrade_does_not_deadlock_a_running_call() {
     for tables in [["redfence_store", "redfence_value"], ["redfence_value", "redfence_store"]] {
         let database = Database::of(RELEASE_0_5_0);

@@ -1,5 +1,7 @@
 //! Replaces the stored functions that an earlier release has created.
 
+use std::sync::atomic::Ordering;
+
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
@@ -35,6 +37,10 @@ const LOCK_BOTH_TABLES: &str = "PERFORM set_config('lock_timeout', '100ms', true
       END;
     END LOOP;";
 
+const FENCED_CALLS_REFUSED: &str = "the store has the functions of 0.5.0 or earlier, under which a lock holder's write \
+    can erase an update, so reads and writes under a lock are refused; run redfence memory upgrade --store URL, with the \
+    role that owns the tables in that URL";
+
 /// The release whose functions the store has.
 enum Functions {
     Current,
@@ -48,7 +54,7 @@ enum Functions {
         /// Why this client cannot replace them, and what to do.
         obstacle: Option<String>,
     },
-    /// These can lose an update, so they are replaced even under row security.
+    /// These can lose an update, so they [get no fenced call](check_fencing), and are replaced even under row security.
     Before060,
 }
 
@@ -102,6 +108,19 @@ pub(super) async fn has_sources(transport: &Transport) -> Result<bool, StoreErro
     Ok(!transport.query(HAS_SOURCES, &[]).await?.is_empty())
 }
 
+/// Refuses a fenced call while the functions record no read versions. It asks again each time, so that a running
+/// client recovers once the owner has upgraded them.
+pub(super) async fn check_fencing(transport: &Transport) -> Result<(), StoreError> {
+    if transport.has_sources || transport.was_upgraded.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    if !has_sources(transport).await? {
+        return Err(ErrorClass::Permanent.into_store_error(transport.store(), FENCED_CALLS_REFUSED));
+    }
+    transport.was_upgraded.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
 /// This requires the role that owns the tables. Writes nothing if the functions are current.
 pub(super) async fn upgrade(transport: &Transport) -> Result<(), StoreError> {
     match Functions::find(transport).await? {
@@ -152,10 +171,6 @@ pub(super) async fn finding(transport: &Transport) -> Result<Option<Finding>, St
             let message = format!("the store has the functions of 0.6.0, and an upgrade is due; {advice}");
             Some(Finding::warning("store-upgrade", message))
         }
-        Functions::Before060 => {
-            let message = "the store has the functions of an earlier release, so a lock holder's write without an \
-                           expected version can erase an update; run redfence memory upgrade as the owner of the tables";
-            Some(Finding::warning("store-functions", message))
-        }
+        Functions::Before060 => Some(Finding::warning("store-functions", FENCED_CALLS_REFUSED)),
     })
 }

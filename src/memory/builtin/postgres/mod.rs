@@ -179,6 +179,7 @@ impl PostgresStore {
         fence: &Fence,
         options: Fetch<'_>,
     ) -> Result<Read<Entry>, StoreError> {
+        functions::check_fencing(&self.transport).await?;
         let params: Params<'_> = &[
             (&self.transport.lock_timeout_ms, Type::TEXT),
             (&self.transport.key_encoding.encode(key), Type::TEXT),
@@ -313,7 +314,11 @@ impl Store for PostgresStore {
     }
 
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
-        let committed = commit::commit(&self.transport, &ValidatedCommit::new(puts, operation_id)?).await?;
+        let batch = ValidatedCommit::new(puts, operation_id)?;
+        if puts.iter().any(|put| put.fence.is_some()) {
+            functions::check_fencing(&self.transport).await?;
+        }
+        let committed = commit::commit(&self.transport, &batch).await?;
         if matches!(committed, Committed::Fenced { .. }) {
             metered!(fenced(self.name()));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub(super) struct Transport {
     pub(super) key_encoding: KeyEncoding,
     /// Whether the store had the columns of `sources.sql` when it was opened.
     pub(super) has_sources: bool,
+    /// Whether it has been seen to get them since.
+    pub(super) was_upgraded: AtomicBool,
     /// The quoted name of the store's schema, once it is known.
     pub(super) found_schema: OnceLock<String>,
 }
@@ -84,6 +87,7 @@ impl Transport {
             background_connect: Arc::new(Semaphore::new(1)),
             key_encoding: KeyEncoding::Verbatim,
             has_sources: false,
+            was_upgraded: AtomicBool::new(false),
             found_schema: OnceLock::new(),
             connections_per_key: if size > 2 { 2 } else { 1 },
         })
