@@ -27,7 +27,9 @@ impl Cause {
         match self {
             Self::Broken => "the lock was broken by hand; redfence status shows the reason",
             Self::DataLost => "nodes restarted or lost their data",
-            Self::Evicted => "its keys were evicted: evicted_keys has risen; set maxmemory-policy noeviction",
+            Self::Evicted => {
+                "its keys were evicted: evicted_keys has risen; run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE"
+            }
             Self::ClockAhead => "its keys expired early, because a node's clock jumped or runs fast",
             Self::Removed => "another client ended or deleted it, or the servers dropped it",
             Self::Unreachable => "too many nodes were unreachable or failing",

@@ -39,7 +39,7 @@ pub enum NodeError {
     #[error("a read-only replica: {0}; give the primary, or a redis+sentinel:// URL")]
     Replica(String),
     /// The key holds data that is not a lock, and was left unchanged.
-    #[error("the key is not a lock: {0}; choose another resource name or a prefix")]
+    #[error("the key is not a lock: {0}; choose another resource name")]
     NotALock(String),
     /// One of redfence's own keys on the node holds unexpected data, and was left unchanged.
     #[error("damaged bookkeeping: {0}")]
@@ -55,7 +55,9 @@ pub enum NodeError {
         ours: usize,
     },
     /// The node belongs to a different cluster from the other nodes in the list.
-    #[error("it belongs to another cluster; remove it from the list, or delete its data")]
+    #[error(
+        "it belongs to another cluster; correct the list or, if that cluster no longer uses this server, delete only its key redfence:node, within any namespace"
+    )]
     OtherCluster,
     /// Two addresses lead to one server.
     #[error("{}", same_server(.0))]
@@ -81,8 +83,8 @@ pub enum NodeError {
     Exhausted(String),
     /// The server may evict lock keys, so it grants nothing. It still extends and releases.
     #[error(
-        "it may evict locks, so it grants none: it has a maxmemory, and maxmemory-policy is {0}; set that to \
-         noeviction, or accept the risk with trust_settings=yes in its URL"
+        "it may evict locks, so it grants none: it has a maxmemory, and maxmemory-policy is {0}; on the running \
+         server, run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE, or accept the risk with trust_settings=yes in its URL"
     )]
     Evicts(
         /// The eviction policy.
@@ -250,15 +252,17 @@ impl<A> Report<A> {
             Availability::Recovering(Duration::ZERO) => "the nodes can rejoin now".to_owned(),
             Availability::Recovering(wait) if wait > DEFAULT_CAP.as_duration() => format!(
                 "the nodes can vote again in {:.1} s, when their quarantine ends. If that exceeds --max-rejoin-wait, a user \
-                 that may not read every lock has rejoined them: give each application its own namespace, and see \
-                 \"Namespaces\" in docs/deployments.md",
+                 that may not read every lock has rejoined them: give each application its own namespace, with its \
+                 clients stopped, as under \"Namespaces\" in docs/deployments.md",
                 wait.as_secs_f64()
             ),
             Availability::Recovering(wait) => {
                 format!("the nodes can vote again in {:.1} s, when their quarantine ends", wait.as_secs_f64())
             }
             Availability::Blocked(JoinOutcome::CountersLost { .. }) => {
-                "fewer than a quorum of nodes kept their token counters: run redfence init".to_owned()
+                "fewer than a quorum of nodes kept their token counters: run redfence init only if the other \
+                 clients have the same list, since a wrong one ends their locks"
+                    .to_owned()
             }
             Availability::Blocked(JoinOutcome::Unanswered { silent }) => {
                 let down = self.iter().filter(|node| silent.contains(node.node));
@@ -266,7 +270,7 @@ impl<A> Report<A> {
                 match Quorum::of(self.len()).is_blocked_by(silent.len()) {
                     true => format!("start or repair {down}"),
                     false => format!(
-                        "recovery needs every node: start {down}, or if that is impossible, run redfence init \
+                        "recovery needs every node: start {down}, or if it is stopped for good, run redfence init \
                          --without {down}"
                     ),
                 }

@@ -1,6 +1,7 @@
 //! Server settings that void a guarantee. The lock's warnings and `redfence doctor` share these rules.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use super::inspection::{Server, Topology};
 use crate::proto::Drift;
@@ -12,6 +13,24 @@ pub(crate) const TARGET: &str = "redfence::risk";
 
 /// The lag at which a replica is reported. A healthy one acknowledges every second.
 const MAX_LAG_SECONDS: u64 = 10;
+
+/// How to enable the append-only file of a server that has data. Every message that asks for that file ends with
+/// this, because Redis ignores its snapshot when it starts with `appendonly yes`.
+#[doc(hidden)]
+pub const ENABLE_APPEND_ONLY: &str = "enable the append-only file on the running server. Do not only set appendonly \
+    yes and restart: that erases every key of every application. In this order: (1) stop all writers, of other \
+    applications too; (2) run SAVE; (3) run CONFIG SET appendfsync always, and then CONFIG SET appendonly yes; (4) wait \
+    until INFO persistence shows aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and \
+    aof_last_bgrewrite_status:ok; (5) only then run CONFIG REWRITE or, if that fails, put both settings in the \
+    container's command or configuration, and restart it with the same data directory. If the server restarts before \
+    step 5, begin again";
+
+static MAKE_RESTARTS_SAFE: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "have no replica that may be promoted; where a provider lacks appendfsync always, stop all clients, and move \
+         them to new nodes without --trust-restarts; otherwise {ENABLE_APPEND_ONLY}"
+    )
+});
 
 /// A condition that a server does not meet.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -140,7 +159,8 @@ impl RedisSettings {
             is_problem: true,
             what: format!("may evict locks: maxmemory-policy is {policy}"),
             why: "an evicted lock key would let a second holder in, so the node grants nothing without trust_settings=yes (R33)",
-            next: "set maxmemory-policy noeviction, with CONFIG SET or in the provider's console",
+            next: "run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE, or use the provider's console; a full \
+                   server then refuses the writes of all applications",
         })
     }
 
@@ -152,8 +172,7 @@ impl RedisSettings {
             is_problem: true,
             what: format!("was started with --trust-restarts, and {flaw}"),
             why: "it votes at once after a restart or a failover, and can issue a token twice (R10)",
-            next: "set appendonly yes and appendfsync always, and have no replica that may be promoted; where a provider \
-                   lacks these settings, use new nodes without --trust-restarts",
+            next: if durable { "have no replica that may be promoted" } else { MAKE_RESTARTS_SAFE.as_str() },
         })
     }
 }

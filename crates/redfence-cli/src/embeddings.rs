@@ -67,9 +67,10 @@ impl EmbeddingsArgs {
         if !store.capabilities().vector_search {
             let failure =
                 Failure::new(Exit::Configuration, format!("{} cannot search by embedding", store.name()));
-            return Err(
-                failure.next("use SQLite or PostgreSQL with pgvector as --store, or omit --embeddings-url")
-            );
+            return Err(failure.next(format!(
+                "omit --embeddings-url, or use SQLite or PostgreSQL with pgvector as --store; {}",
+                crate::remedy::MOVE_DATA
+            )));
         }
         let mut embedder = Embedder::new(url, model, api_key().as_deref()).map_err(|error| {
             Failure::new(Exit::Configuration, error)

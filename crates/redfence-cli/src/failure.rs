@@ -116,7 +116,7 @@ impl From<AcquireError> for Failure {
                 (Exit::Configuration, format!("pass --permits {theirs}; redfence list shows the holders"))
             }
             AcquireError::NotALock { .. } => {
-                let advice = "use another resource name, or a --prefix; but if redfence status RESOURCE \
+                let advice = "use another resource name; but if redfence status RESOURCE \
                               shows a holder, the lock has lost its TTL: run redfence break";
                 (Exit::Configuration, advice.to_owned())
             }

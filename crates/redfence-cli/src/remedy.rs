@@ -10,8 +10,12 @@ pub(crate) const ALLOW_UPGRADE: &str = "stop the clients older than 0.4.0, then 
     --no-upgrade-nodes, REDFENCE_NO_UPGRADE_NODES and that key in the configuration file";
 
 /// For a store with an unfinished import.
-pub(crate) const FINISH_IMPORT: &str = "wait for that import or repeat it; to keep the store as it is, run redfence \
-    memory abandon-import";
+pub(crate) const FINISH_IMPORT: &str = "wait for that import or repeat it, which overwrites later changes of its keys; \
+    to keep the store as it is, run redfence memory abandon-import";
+
+/// For advice that selects another store.
+pub(crate) const MOVE_DATA: &str =
+    "a new store is empty, so stop the writers, and move the data with redfence memory export and import";
 
 /// For a single Redis server, which the user must allow explicitly.
 pub(crate) const ONE_NODE: &str = "to use one Redis server, set REDFENCE_ALLOW_WEAK_QUORUM=1 or pass \
@@ -42,10 +46,11 @@ pub(crate) fn of_report(report: &Report) -> Option<&'static str> {
 pub(crate) fn next_step(availability: Option<Availability>) -> &'static str {
     match availability {
         Some(Availability::Blocked(JoinOutcome::CountersLost { .. })) => {
-            "run redfence init: a majority of the nodes lost its data, so waiting does not help"
+            "run redfence init only if the other clients have the same list, since a wrong one ends their locks: a \
+             majority of these nodes lost its data, so waiting does not help"
         }
         Some(Availability::Blocked(JoinOutcome::Unanswered { .. })) => {
-            "start the unreachable nodes; if a minority is gone for good, run redfence init --without HOST:PORT"
+            "start the unreachable nodes; if a minority is stopped for good, run redfence init --without HOST:PORT"
         }
         Some(Availability::Blocked(_)) => "run redfence join, which shows why the nodes cannot rejoin",
         Some(Availability::Recovering(left)) if !left.is_zero() => {

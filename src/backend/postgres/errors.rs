@@ -43,7 +43,8 @@ pub(super) fn read_only() -> NodeError {
 pub(super) fn unexpected_reply() -> NodeError {
     NodeError::Damaged(
         "unexpected reply; was the schema redfence_lock changed? If its tables were emptied, stop all clients, and run \
-         DROP SCHEMA redfence_lock CASCADE"
+         `INSERT INTO redfence_lock.version SELECT 1 WHERE NOT EXISTS (SELECT FROM redfence_lock.version); INSERT INTO \
+         redfence_lock.counter (slot) SELECT generate_series(0, 1023) ON CONFLICT DO NOTHING`"
             .to_owned(),
     )
 }

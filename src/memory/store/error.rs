@@ -55,7 +55,7 @@ pub enum StoreError {
     /// The token comes from a different lock back end than the store's; see
     /// [`Store::change_backend`](crate::memory::Store::change_backend).
     #[error(
-        "token from back end {shown}, but this store accepts tokens from {stored}; migrate it with `redfence memory change-backend {} {}` or Store::change_backend",
+        "token from back end {shown}, but this store accepts tokens from {stored}; give this client the lock service of the other writers, or stop all writers and migrate the store with `redfence memory change-backend {} {}` or Store::change_backend",
         shell_word(stored),
         shell_word(shown)
     )]
@@ -137,7 +137,7 @@ pub enum StoreError {
     },
     /// The store has lost the value of one key; other keys remain usable. This request did nothing.
     #[error(
-        "{store}: acknowledged writes were lost: key {key:?} was evicted or deleted; forget it or import it again"
+        "{store}: acknowledged writes were lost: key {key:?} was evicted or deleted; forget it, or import only its line of a dump, since a whole dump also resets the other values, budgets and tasks"
     )]
     KeyLost {
         /// The store's name, without credentials.

@@ -385,7 +385,8 @@ async fn default_count_unembedded<S: Store + ?Sized>(store: &S, prefix: &str) ->
 pub(super) async fn search_by_scan<S: Store + ?Sized>(store: &S, query: &Query) -> Result<Page, StoreError> {
     let matcher = query.matcher()?;
     if query.near.is_some() {
-        let problem = "this store cannot search by vector; use SQLite, or PostgreSQL with pgvector";
+        let problem = "this store cannot search by vector; export its data, and import that into SQLite, or into \
+                       PostgreSQL with pgvector";
         return Err(unsupported(store.name(), problem));
     }
     let mut listing = Query {

@@ -48,6 +48,22 @@ async fn clients_that_start_together_create_one_schema() {
 }
 
 #[live(multi_thread, needs = require_postgres)]
+async fn the_statement_that_repairs_emptied_tables_drops_nothing() {
+    let server = PostgresServer::start();
+    let running = locks(&url(server.addr()));
+    let earlier = acquire(&running).await;
+    let earlier_token = token(&earlier);
+    release(earlier).await;
+    server.sql("CREATE VIEW holders AS SELECT name FROM redfence_lock.entry");
+    server.sql("TRUNCATE redfence_lock.version, redfence_lock.counter, redfence_lock.entry");
+
+    let error = locks(&url(server.addr())).try_acquire(NAME).await.expect_err("no version").to_string();
+    server.sql(error.split('`').nth(1).unwrap_or_else(|| panic!("no statement: {error}")));
+    assert!(token(&acquire(&locks(&url(server.addr()))).await) > earlier_token);
+    assert_eq!(server.sql("SELECT to_regclass('holders')"), "holders");
+}
+
+#[live(multi_thread, needs = require_postgres)]
 async fn a_newer_schema_is_refused() {
     let server = PostgresServer::start();
     let running = locks(&url(server.addr()));

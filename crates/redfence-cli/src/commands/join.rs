@@ -254,7 +254,7 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
         JoinOutcome::Unanswered { silent } => (
             Exit::NoQuorum,
             format!("too few nodes vote, and {} did not respond; nothing was changed", format_nodes(silent)),
-            "start these nodes: they may have token counters that the others lack. If a minority is gone for good, run \
+            "start these nodes: they may have token counters that the others lack. If a minority is stopped for good, run \
              redfence init --without HOST:PORT",
         ),
         JoinOutcome::Stopped { at } => (
@@ -271,8 +271,8 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
                 "fewer than a quorum of nodes kept their token counters ({}); nothing was changed",
                 format_nodes(known)
             ),
-            "run redfence init, which resumes tokens above the clocks and the remaining counters; add --floor N if a \
-             larger token was ever issued",
+            "run redfence init only if the other clients have the same list, since a wrong one ends their locks. It \
+             resumes tokens above the clocks and the remaining counters; add --floor N if a larger token was ever issued",
         ),
         JoinOutcome::OtherSize { at } => (
             Exit::Configuration,
@@ -282,7 +282,8 @@ fn failure(outcome: JoinOutcome, joined: &Joined, addresses: &[String]) -> Failu
         JoinOutcome::OtherCluster { at } => (
             Exit::Configuration,
             format!("{} belongs to another cluster; nothing was changed", format_nodes(at)),
-            "remove it from the list, or delete its data first",
+            "correct the list or, if that cluster no longer uses this server, delete only its key redfence:node, within \
+             any namespace",
         ),
         JoinOutcome::Replaced { at } => (
             Exit::Configuration,

@@ -85,7 +85,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: ListArgs) -> Result<Exit, Fai
             }
             for (resource, owner) in &list.leftovers {
                 output::line(format_args!(
-                    "{resource:?} has a leftover key; release it with --owner {owner}"
+                    "{resource:?} has a leftover key; if it is a lock and not another application's data, release it with \
+                     --owner {owner}"
                 ));
             }
         }

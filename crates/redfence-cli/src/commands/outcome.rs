@@ -76,7 +76,7 @@ impl Outcome {
             }
             Self::NotALock => {
                 let what = format!("{lock_name:?} is not a lock; its data was left unchanged");
-                (Exit::Configuration, what, "use another resource name, or a --prefix")
+                (Exit::Configuration, what, "use another resource name")
             }
             Self::Refused => {
                 let what = format!("the nodes cannot serve {lock_name:?} with their configuration");

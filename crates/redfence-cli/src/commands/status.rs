@@ -115,7 +115,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
     match lock.state {
         LockState::NotALock => {
             let what = format!("{:?} holds other data on too many nodes to reach a quorum", args.resource);
-            let next = "use another resource name, or a --prefix";
+            let next = "use another resource name";
             Err(Failure::new(Exit::Configuration, what).next(next))
         }
         LockState::Unknown => {

@@ -116,7 +116,8 @@ pub(super) fn check(members: &[Member]) -> Vec<Finding> {
         let what = format!("{} member(s) tolerate {} failure(s)", members.len(), (members.len() - 1) / 2);
         let why = "a single member tolerates no failure, and an even number tolerates no more than one \
                    member fewer would";
-        let next = "use three or five members, and name all of them";
+        let next = "add members to the existing cluster one at a time, by its own procedure, until there are three or five; \
+                    then name all of them. Members that start with a new list form a second cluster";
         findings.push(finding(Severity::Warning, "size", what, why, next));
     }
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -163,7 +164,9 @@ fn check_member(member: &Member, members: usize) -> Option<Finding> {
             "alone",
             "runs as a standalone server beside others",
             "it grants locks by itself, so there can be two holders",
-            "give all servers the same list of server.N=.. and restart them",
+            "stop all clients and servers. Keep one server's data, and move version-2 out of the others' data directories, \
+             which discards their znodes. Give all the same list of server.N=.., and start the kept server with one other \
+             before the rest",
         ),
         Ok(status) if status.has_leader == Some(false) => finding(
             Severity::Problem,
@@ -177,7 +180,8 @@ fn check_member(member: &Member, members: usize) -> Option<Finding> {
             "alarm",
             status.alarms.join("; "),
             "a member with an alarm refuses writes, and so locks",
-            "for NOSPACE: etcdctl compact, etcdctl defrag, then etcdctl alarm disarm",
+            "for NOSPACE: etcdctl compact REVISION, which discards every application's history before that revision, \
+             etcdctl defrag, then etcdctl alarm disarm",
         ),
         Ok(status) if status.outstanding_requests >= OVERLOAD_THRESHOLD => finding(
             Severity::Warning,

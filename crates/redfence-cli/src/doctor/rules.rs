@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use redfence::lock::report::{NodeError, Report};
-use redfence::lock::risk::Risk;
+use redfence::lock::risk::{ENABLE_APPEND_ONLY, Risk};
 use redfence::lock::{Availability, Inspection, Topology};
 use redfence_proto::Quorum;
 
@@ -225,7 +225,8 @@ fn check_shared_index(node: &NodeInfo) -> Option<Finding> {
         let what = "its index lists locks that this user may not read";
         let why = "a rejoin by this user cannot copy them. If one is held, the restarted node grants nothing for the \
                    longest TTL ever used on these nodes (R15)";
-        let next = "give each application its own --namespace, or let this user read and write every lock";
+        let next = "let this user read and write every lock, or give each application its own --namespace, with its \
+                    clients stopped, as under \"Namespaces\" in docs/deployments.md";
         finding(Severity::Warning, "shared-index", what, why, next)
     })
 }
@@ -234,7 +235,8 @@ fn check_has_replica(node: &NodeInfo) -> Option<Finding> {
     let is_group = node.primary()?.topology != Topology::Standalone;
     (is_group && node.replicas()? == 0).then(|| {
         let why = "no failover is possible, and a restart interrupts locking";
-        finding(Severity::Warning, "no-replica", "its primary has no replica", why, "attach a replica")
+        let next = "attach an empty server as a replica; that erases whatever data the new server has";
+        finding(Severity::Warning, "no-replica", "its primary has no replica", why, next)
     })
 }
 
@@ -242,7 +244,10 @@ fn check_persistence(node: &NodeInfo) -> Option<Finding> {
     let is_group = node.primary()?.topology != Topology::Standalone;
     (is_group && node.field("aof_enabled")? == "0").then(|| {
         let why = "a primary that restarts before a failover comes back without its leases, and its replicas follow it";
-        finding(Severity::Warning, "persistence", "its primary has no append-only file", why, "set appendonly yes on every server, unless the provider always fails over instead of restarting")
+        let next = format!(
+            "unless the provider always fails over instead of restarting, on every server of the group, {ENABLE_APPEND_ONLY}"
+        );
+        finding(Severity::Warning, "persistence", "its primary has no append-only file", why, next)
     })
 }
 
@@ -252,7 +257,8 @@ fn check_memory(node: &NodeInfo) -> Option<Finding> {
     let full = node.eviction_policy()? == "noeviction" && limit > 0 && used >= limit / 10 * 9;
     full.then(|| {
         let why = "a full node refuses to lock";
-        let next = "give it more memory (maxmemory, or a larger instance), or use the node for locks alone";
+        let next = "give it more memory without a restart, with CONFIG SET maxmemory and CONFIG REWRITE or in the provider's \
+                    console, or move its other data elsewhere";
         finding(Severity::Warning, "memory", "more than 90 % of its memory is used", why, next)
     })
 }

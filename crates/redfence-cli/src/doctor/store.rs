@@ -9,7 +9,9 @@ use crate::global::GlobalArgs;
 use crate::remedy::FINISH_IMPORT;
 
 const UNFINISHED_IMPORT: &str = "store-unfinished-import";
+const OLD_FUNCTIONS: &str = "store-functions";
 const READ_ONLY: &str = "store-read-only";
+const RESTORE: &str = "do what the message says; a restore of the whole server or database also resets its other data and its locks";
 const CHECK_STORE: &str = "check --store, and that its server is running and is the primary";
 
 #[derive(Debug, Serialize)]
@@ -51,8 +53,9 @@ pub(super) async fn check_default(global: &GlobalArgs) -> Result<(Option<Summary
             || finding.check == READ_ONLY
             || consequence(finding.check).is_some()
     });
-    let is_unusable =
-        |finding: &Finding| finding.severity == Severity::Problem && finding.check != UNFINISHED_IMPORT;
+    let is_unusable = |finding: &Finding| {
+        finding.severity == Severity::Problem && !matches!(finding.check, UNFINISHED_IMPORT | OLD_FUNCTIONS)
+    };
     for finding in findings.iter_mut().filter(|finding| is_unusable(finding)) {
         finding.why = "this database is the default store of serve and mcp, which need it to start; if you use \
                        only locks, pass --store in-process";
@@ -138,7 +141,8 @@ async fn inspect(
     for found in checked {
         if let (Some(why), Some((what, next))) = (consequence(found.code), found.message.split_once("; ")) {
             let nodes = vec![summary.name.clone()];
-            findings.push(Finding { nodes, ..finding(Severity::Warning, found.code, what, why, next) });
+            let severity = if found.code == OLD_FUNCTIONS { Severity::Problem } else { Severity::Warning };
+            findings.push(Finding { nodes, ..finding(severity, found.code, what, why, next) });
             continue;
         }
         let refuses_writes = matches!(url, StoreUrl::Redis(_))
@@ -176,7 +180,7 @@ async fn inspect(
 /// Why a finding about the tables and functions of a PostgreSQL store matters.
 fn consequence(check: &str) -> Option<&'static str> {
     match check {
-        "store-functions" => Some("an acknowledged update can be lost"),
+        OLD_FUNCTIONS => Some("every locked update fails, although plain reads and exports work"),
         "store-upgrade" => Some(
             "a claim's write is refused if the value that it read has expired, and a key slows down with every \
              lock that has used it",
@@ -221,11 +225,10 @@ fn not_creatable(url: &StoreUrl, error: &StoreError) -> Finding {
 
 fn unusable(error: &StoreError) -> Finding {
     let (check, next) = match error {
-        StoreError::DataLoss { .. } => ("store-data-loss", "restore the store from a backup or an export"),
-        StoreError::Refused { source, .. } if source.to_string().contains("dropped or emptied") => (
-            "store-data-loss",
-            "stop its clients and restore the store from a backup or an export, or discard it with that statement",
-        ),
+        StoreError::DataLoss { .. } => ("store-data-loss", RESTORE),
+        StoreError::Refused { source, .. } if source.to_string().contains("dropped or emptied") => {
+            ("store-data-loss", RESTORE)
+        }
         StoreError::NotMigrated { .. } => {
             ("store-schema", "stop the clients of the earlier release, then run redfence memory upgrade")
         }

@@ -21,8 +21,11 @@ pub(super) async fn mark(
 ) -> Result<(), Failure> {
     let capabilities = store.capabilities();
     if !capabilities.vector_search || !capabilities.computed_embeddings {
-        let next = "use SQLite or PostgreSQL with pgvector; if an earlier release created the store, \
-                    run redfence memory upgrade";
+        let next = format!(
+            "if an earlier release created the store, run redfence memory upgrade; otherwise use SQLite or PostgreSQL \
+             with pgvector; {}",
+            crate::remedy::MOVE_DATA
+        );
         return Err(Failure::new(
             Exit::Configuration,
             format!("{} cannot hold computed embeddings", store.name()),

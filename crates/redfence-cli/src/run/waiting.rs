@@ -68,6 +68,7 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
     let encloses = async |name: &str| is_held_by_enclosing_run(locks, name).await;
     let mut blocked_name = None;
     let mut why = "locks are not reentrant";
+    let mut next = "run the inner command directly, or give its lock another name";
     if let Some(permits) = args.permits {
         for index in 0..permits {
             if !encloses(&permit_name(&args.resource, index)).await {
@@ -86,13 +87,14 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
             if blocked_name.is_none() && encloses(&reader_name(&args.resource, index)).await {
                 blocked_name = Some(&args.resource);
                 why = "a read lock cannot be upgraded";
+                next = "give the enclosing run --write instead of --read, and run the inner command directly";
             }
         }
     }
     let Some(lock_name) = blocked_name else { return Ok(()) };
     let exit = args.conflict_exit_code.filter(|code| *code != 0).map_or(Exit::NotAcquired, Exit::Command);
     let what = format!("{lock_name:?} is held by an enclosing redfence run, and {why}");
-    Err(Failure::new(exit, what).next("run the inner command directly, or give its lock another name"))
+    Err(Failure::new(exit, what).next(next))
 }
 
 /// Whether a `redfence run` that waits for this process holds the lock.

@@ -37,7 +37,10 @@ pub(super) async fn open(
                  tokens continue from the clock"
             }
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some disk space",
-            _ => "use a writable directory that no other server uses",
+            _ => {
+                "make the directory writable, and stop or use any other server that has it; another directory has \
+                  separate locks and memory"
+            }
         };
         Failure::new(Exit::Configuration, format!("--data-dir {}: {error}", folder.display())).next(next)
     };

@@ -58,13 +58,15 @@ impl fmt::Display for Error {
             Self::OtherSettings(directory) => write!(
                 f,
                 "the server in {} runs with other nodes, another store or another namespace; give all processes the \
-                 same settings (REDFENCE_NODES, REDFENCE_STORE, REDFENCE_NAMESPACE), or use another name",
+                 same settings (REDFENCE_NODES, REDFENCE_STORE, REDFENCE_NAMESPACE), or use another name, which has \
+                 separate locks and memory",
                 directory.display()
             ),
             Self::TooOld(directory, version) => write!(
                 f,
                 "the shared server in {} is too old ({}): this client needs {OLDEST_SERVER} or later, and cannot replace \
-                 it now; end all its clients, and the next one starts the current release",
+                 it now; end all its clients, and the next one starts the current release. A store that is in-process \
+                 ends with it",
                 directory.display(),
                 version.as_deref().unwrap_or("no version announced")
             ),

@@ -116,11 +116,12 @@ impl Settings {
             warnings.push("--shared has no effect, because both the nodes and the store are set");
         } else if self.has_external_locks() {
             warnings.push(
-                "the locks are on the given nodes, but the memory is private to this machine; set REDFENCE_STORE",
+                "the locks are on the given nodes, but the memory is private to this machine; set REDFENCE_STORE. \
+                 A new store is empty, so stop the writers, and move the data with redfence memory export and import",
             );
         } else if !is_local {
             warnings
-                .push("the memory is shared, but the locks are private to this machine; set REDFENCE_NODES");
+                .push("the memory is shared, but the locks are private to this machine; stop all clients, and set REDFENCE_NODES for each");
         }
         if std::env::var_os("REDFENCE_URL").is_some_and(|url| !url.is_empty()) {
             warnings.push("--shared ignores REDFENCE_URL, whose server Python's shared() uses instead");

@@ -82,7 +82,7 @@ pub(super) fn advice(handle: &ServerHandle, server: &RunningServer) -> Option<St
     let remedy = if is_replaceable(&handle.settings, server) {
         "it is replaced when its clients have released their locks, or else when all of them have ended"
     } else {
-        "end all its clients, and the next one starts the current release"
+        "end all its clients, and the next one starts the current release. A store that is in-process ends with it"
     };
     let directory = handle.paths.directory.display();
     Some(format!("the shared server in {directory} has version {}; {remedy}", announced.version))

@@ -85,7 +85,7 @@ fn a_majority_lost_its_data() {
     for result in racing.into_iter().filter(|result| result.code != 75) {
         result.expect(69).expect_stderr("next: run redfence init");
     }
-    deployment.expect_advice("join", "run redfence init, which resumes tokens above the clocks");
+    deployment.expect_advice("join", "run redfence init only if the other clients have the same list");
     deployment.redfence("init --floor 5000 --max-rejoin-wait 4s").expect(0);
     let handle = deployment.redfence(ACQUIRE_WITH_WAIT).expect(0).json();
     assert!(handle["token"].as_u64() > Some(5_000), "{handle}");
@@ -99,9 +99,10 @@ fn a_node_of_another_cluster() {
     deployment.urls[0] = other.urls[0].clone();
     deployment.urls[1] = other.urls[1].clone();
     // Two clusters in one list: two nodes are of one, and one is of the other.
-    deployment.expect_advice("join", "remove it from the list, or delete its data first");
-    deployment.nodes[2].ask::<String>(&["FLUSHALL"]);
+    deployment.expect_advice("join", "delete only its key redfence:node");
+    deployment.nodes[2].ask::<()>(&["DEL", "redfence:node"]);
     deployment.redfence("acquire r --timeout 30s").expect(0);
+    deployment.redfence("join").expect(0);
 }
 
 #[live]
@@ -142,8 +143,8 @@ fn a_key_that_is_not_a_lock() {
     for node in &deployment.nodes {
         node.ask::<i64>(&["HSET", "users", "a", "b"]);
     }
-    deployment.expect_advice("acquire users --timeout 30s", "use another resource name, or a --prefix");
-    deployment.redfence("acquire users --timeout 30s --prefix locks:").expect(0);
+    deployment.expect_advice("acquire users --timeout 30s", "use another resource name");
+    deployment.redfence("acquire locks:users --timeout 30s").expect(0);
 }
 
 #[live]

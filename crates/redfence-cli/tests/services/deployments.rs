@@ -126,7 +126,9 @@ fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
     let group = SentinelGroup::with(1, 3, &Options::new().append_only(false), |sentinel| sentinel);
     let (url, primary) = (group.url(), group.primary());
     redfence(&["--nodes", &url, "run", "job", "--timeout", "1m", "--", "true"]).expect(0);
-    assert_eq!(checks(&doctor(&url, &[]).json()), ["persistence"]);
+    let report = doctor(&url, &[]).json();
+    assert_eq!(checks(&report), ["persistence"]);
+    crate::append_only::assert_gives_the_procedure(&report["findings"][0]["next"].to_string());
     redfence(&["--nodes", &format!("{url}?wait=2"), "--node-timeout=4s", "ready"])
         .expect(69)
         .expect_stderr("1 of 2 replicas");

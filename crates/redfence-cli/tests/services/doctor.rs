@@ -253,7 +253,8 @@ fn trusted_restarts_without_fsync_are_found() {
     let mut init = command(&["init", "--trust-restarts"]);
     init.env("REDFENCE_NODES", urls.join(","));
     finish(init).expect(0);
-    assert_findings(&urls, &[], 2, &[("trusted-restarts", &[0])]);
+    let report = assert_findings(&urls, &[], 2, &[("trusted-restarts", &[0])]);
+    crate::append_only::assert_gives_the_procedure(&report["findings"][0]["next"].to_string());
     nodes[0].ask::<String>(&["CONFIG", "SET", "appendfsync", "always"]);
     assert_findings(&urls, &[], 0, &[]);
 }

@@ -11,6 +11,7 @@ use redfence_testing as support;
 mod common;
 
 mod advice;
+mod append_only;
 mod backends;
 mod connection_strings;
 mod deployments;

@@ -84,12 +84,13 @@ class Settings:
         if self.has_locks and not self.store and not "".join(self.nodes).startswith("embedded:"):
             message = (
                 f"the locks are shared, but the memory is private to {scope}; pass store= or set REDFENCE_STORE "
-                '(store="in-process" if you use only locks)'
+                '(store="in-process" if you use only locks). A new store is empty, so stop the writers, and move any '
+                "data with redfence memory export and import"
             )
         elif not self.has_locks and self.store not in ("", "in-process"):
             message = (
-                f"the memory is shared, but the locks are private to {scope}; pass nodes= or set REDFENCE_NODES"
-                f"{alternative}"
+                f"the memory is shared, but the locks are private to {scope}; stop all clients, and for each "
+                f"pass nodes= or set REDFENCE_NODES{alternative}"
             )
         else:
             return

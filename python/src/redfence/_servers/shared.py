@@ -87,7 +87,7 @@ class SharedServer:
         if announcement and _release(announcement) < _numbers(OLDEST_SERVER):
             raise Unsupported(
                 f"the shared server in {self._directory} is older than {OLDEST_SERVER}; end all its clients, and the "
-                f"next one starts a new server. For that, {PROGRAM_ADVICE}"
+                f"next one starts a new server, without the data of an in-process store. For that, {PROGRAM_ADVICE}"
             )
 
     def _socket_for_workers(self) -> str:

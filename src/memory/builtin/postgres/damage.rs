@@ -46,9 +46,10 @@ pub(super) fn error(store: &str, schema: &str, cause: &str) -> StoreError {
     let tables = ["redfence_mark"].iter().chain(&TABLES).map(|table| format!("{schema}.{table}"));
     let tables = tables.collect::<Vec<_>>().join(", ");
     let problem = format!(
-        "its tables were dropped or emptied, perhaps by a migration tool or a test fixture ({cause}). Restore them \
-         from a backup in one transaction, or discard the store with `DROP TABLE IF EXISTS {tables}; DROP FUNCTION IF EXISTS \
-         {schema}.redfence_moving()` and restart its clients. With schema=NAME in the URL, such tools leave it alone"
+        "its tables were dropped or emptied, perhaps by a migration tool or a test fixture ({cause}). Stop its \
+         clients. Restore a backup into a separate database, so that no other data goes back in time, and export the store \
+         from there. Then discard what this store still holds with `DROP TABLE IF EXISTS {tables}; DROP FUNCTION IF EXISTS \
+         {schema}.redfence_moving()`, and import the export. Such tools leave a new store alone if its URL has schema=NAME"
     );
     ErrorClass::Permanent.into_store_error(store, problem)
 }

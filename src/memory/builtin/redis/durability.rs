@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, ErrorKind, FromRedisValue, InfoDict, RedisResult, ServerErrorKind};
 
+use crate::lease::risk::ENABLE_APPEND_ONLY;
 use crate::memory::Finding;
 use crate::proto::connection::settings::Memory;
 
@@ -102,28 +103,29 @@ impl ServerSettings {
         if self.is_embedded() {
             return faults;
         }
-        let mut add = |code, problem: &str| {
-            let message = format!("{problem}, or accept the risk with trust_settings=yes in the store's URL");
+        let mut add = |code, problem: &str, remedy: &str| {
+            let message = format!(
+                "{problem}; {remedy}. To accept the risk instead, add trust_settings=yes to the store's URL"
+            );
             faults.push(Finding::warning(code, message));
         };
         if self.differs("aof_enabled", "1") {
-            add(
-                "store-no-aof",
-                "a restart would lose writes, so they are refused; set appendonly yes and appendfsync always",
-            );
+            add("store-no-aof", "a restart would lose writes, so they are refused", ENABLE_APPEND_ONLY);
         } else if self.setting_differs("appendfsync", "always")
             || self.setting_differs("no-appendfsync-on-rewrite", "no")
         {
             add(
                 "store-fsync",
-                "a power failure would lose the latest writes, so writes are refused; set appendfsync always and \
-                 no-appendfsync-on-rewrite no",
+                "a power failure would lose the latest writes, so writes are refused",
+                "on the running server, run CONFIG SET appendfsync always, CONFIG SET no-appendfsync-on-rewrite no \
+                 and CONFIG REWRITE",
             );
         }
         if self.evicts_values {
             add(
                 "store-eviction",
-                "the server could evict values, so writes are refused; set maxmemory-policy noeviction",
+                "the server could evict values, so writes are refused",
+                "on the running server, run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE",
             );
         }
         faults
@@ -136,16 +138,17 @@ impl ServerSettings {
             warnings.push(Finding::warning(
                 "store-replicas",
                 "replication is asynchronous, so promoting a replica can lose acknowledged writes; switch only with \
-                 the FAILOVER command, add ?wait=1 to the URL, or use a PostgreSQL store",
+                 the FAILOVER command, add ?wait=1 to the URL, or export the data into a PostgreSQL store",
             ));
         }
         let is_verified = self.info.is_some() && self.config.contains_key("appendfsync");
         if !is_verified && !trusts_settings && !self.is_embedded() {
-            warnings.push(Finding::warning(
-                "store-unverified",
-                "cannot verify durability without INFO and CONFIG GET; the store needs appendonly yes, appendfsync \
-                 always and maxmemory-policy noeviction, which trust_settings=yes in its URL confirms",
-            ));
+            let message = format!(
+                "cannot verify durability without INFO and CONFIG GET; the store needs an append-only file, \
+                 appendfsync always and maxmemory-policy noeviction, which trust_settings=yes in its URL confirms. If \
+                 that file is off, {ENABLE_APPEND_ONLY}"
+            );
+            warnings.push(Finding::warning("store-unverified", message));
         }
         warnings
     }

@@ -280,8 +280,9 @@ impl Layout {
             }
             "vanished" => lost(
                 "the store's record or index is gone (a restart without appendonly, a flush or \
-                 eviction); restore or import the data, and then restart this process, unless the address \
-                 now leads to the wrong server"
+                 eviction); unless the address now leads to the wrong server, restore a backup on a separate \
+                 server, so that no other data goes back in time, export the store from there, import it into an \
+                 empty database, and restart this process"
                     .to_owned(),
             ),
             "rollback" => {

@@ -42,7 +42,8 @@ use transport::SideEffect;
 ///
 /// The server needs `maxmemory-policy noeviction`, `appendonly yes` and `appendfsync always`. If it
 /// loses writes, it can accept a stale token or apply an operation twice. So writes and fenced reads fail with
-/// [`StoreError::Refused`] under other settings, unless the URL has `trust_settings=yes`.
+/// [`StoreError::Refused`] under other settings, unless the URL has `trust_settings=yes`. Follow the steps in that
+/// error: a server that is merely restarted with `appendonly yes` loses all its keys.
 ///
 /// Embeddings are stored but cannot be searched.
 /// Filters, text search, offsets and ordering by time are evaluated in the client.

@@ -99,7 +99,7 @@ pub(super) fn open_error(path: &Path, store: &str, error: rusqlite::Error) -> Jo
 
 fn read_only_folder(store: &str) -> JobError {
     let cause = "the folder is read-only, and SQLite creates the files -wal and -shm there even to read; copy \
-                 the store to a writable folder, or, if it has no -wal file and nothing writes to it, open \
+                 the store, with its -wal file, to a writable folder, or, if it has no -wal file and nothing writes to it, open \
                  sqlite:file:PATH?immutable=1";
     ErrorClass::Denied.into_store_error(store, cause).into()
 }

@@ -23,7 +23,11 @@ impl OpenFiles {
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         });
         let Some((path, _)) = gone else { return Ok(()) };
-        let evidence = format!("{path} was deleted or replaced while open; restart to reopen the store");
+        // A restart would create an empty store in place of a moved one, or apply the old log to another file.
+        let evidence = format!(
+            "{path} was deleted or replaced while open; stop the store's clients. If the file was moved, move it back. \
+             If the database was replaced, move its old -wal and -shm files away. Then restart them"
+        );
         Err(StoreError::DataLoss { store: store.to_owned(), evidence })
     }
 }
