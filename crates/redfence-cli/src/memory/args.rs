@@ -19,12 +19,12 @@ Examples:
 
 Only put, import and upgrade create a missing store.
 
-Under redfence run, get and put use its fencing token if their own settings name its lock service.
-A put is then refused if the key has changed since the run read it.
+Under redfence run, a put is refused if the key has changed since the run read it.
+Both get and put also use the run's fencing token, if their own settings name its lock service.
 
 Exit codes: 1 no value, another version, or a change during an export, 2 bad input, 69 store unavailable (nothing was written), \
 74 output failed, 76 no answer (a write may have been applied), 78 the store refused, \
-79 the store refused the token of the enclosing run.")]
+79 under redfence run, the key has changed or the token was refused.")]
 pub(crate) struct MemoryArgs {
     /// The store: sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB. Required, unless it is that of
     /// --shared or the PostgreSQL --backend.
@@ -53,6 +53,8 @@ pub(super) enum Action {
         key: String,
     },
     /// Replace a value, together with its embeddings and expiry.
+    ///
+    /// It keeps those with --if-version, and under a redfence run that has read the key.
     Put(PutArgs),
     /// Print keys in byte order.
     List {

@@ -6,23 +6,24 @@ mod files;
 mod maintenance;
 mod print;
 mod queues;
+mod run_reads;
+mod values;
 
 use std::sync::Arc;
 
-use redfence::memory::{
-    BackendId, Committed, Expiry, Fetch, Put, Query, Read, Store, StoreError, StoreOptions, StoreUrl,
-    new_operation,
-};
+use redfence::memory::{BackendId, Query, Read, Store, StoreError, StoreOptions, StoreUrl};
+use redfence_proto::memory::read_version::Rank;
 use serde_json::json;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::{GlobalArgs, StoreServer};
 #[cfg(unix)]
-use crate::run::enclosing_fence;
+use crate::run::enclosing_folders;
 use crate::{output, store};
 pub(crate) use args::MemoryArgs;
-use args::{Action, PutArgs, SearchArgs};
+use args::{Action, SearchArgs};
+use run_reads::RunReads;
 
 const PAGE_SIZE: usize = 1000;
 
@@ -72,13 +73,14 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
     )
     .await?;
     let store = &*opened;
+    let reads = RunReads::new(enclosing_folders(), &url, &redis_prefix);
     match action {
-        Action::Get { key } => get(global, store, &key).await,
-        Action::Put(args) => put(global, store, args).await,
+        Action::Get { key } => values::get(global, store, &reads, &key).await,
+        Action::Put(args) => values::put(global, store, &reads, args).await,
         Action::List { after, limit } => {
             list(global, store, &prefix, after, limit.unwrap_or(usize::MAX)).await
         }
-        Action::Search(args) => search(global, store, prefix, args).await,
+        Action::Search(args) => search(global, store, &reads, prefix, args).await,
         Action::Export { file, allow_changes } => {
             files::export(global, files::Export { store, prefix: &prefix, allow_changes }, &file).await
         }
@@ -111,6 +113,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
                 output::note!("warning: {key:?} has never had a value");
             }
             store.forget(&key).await?;
+            reads.forget(&key);
             print::result(global, "forget", json!({ "key": key }), &format!("forgot {key:?}"))
         }
         Action::ChangeBackend { from, to } => change_backend(global, store, &from, &to).await,
@@ -154,104 +157,9 @@ async fn open(
     Err(Failure::new(Exit::Configuration, format!("{store}: {problem}")).next(next))
 }
 
-async fn get(global: &GlobalArgs, store: &dyn Store, key: &str) -> Result<(), Failure> {
-    let fence = enclosing_fence(global, key);
-    let mut options = Fetch::default().with_embeddings();
-    options.fence = fence.as_ref();
-    match store.fetch(key, options).await? {
-        Read::Value { value: entry, .. } if global.json => print::document("get", print::record(&entry)),
-        Read::Value { value: entry, .. } => print::value(&entry.value),
-        Read::Missing { .. } => Err(Failure::new(Exit::Mismatch, format!("there is no value at {key:?}"))),
-        Read::Fenced { .. } => Err(fenced(key, "read")),
-    }
-}
-
-/// The store has refused the token of the enclosing run.
-fn fenced(key: &str, access: &str) -> Failure {
-    let what = format!(
-        "{key:?} was not {access}: a later holder of this run's lock has used it, or it has changed since this run read it"
-    );
-    Failure::new(Exit::Lost, what).next("stop the job; a new redfence run can read the key again")
-}
-
 #[cfg(not(unix))]
-fn enclosing_fence(_: &GlobalArgs, _: &str) -> Option<redfence::memory::Fence> {
-    None
-}
-
-async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<(), Failure> {
-    let value = match &args.file {
-        Some(file) => files::value(file)?,
-        None => args.value.unwrap_or_default().into_bytes(),
-    };
-    let key = &args.key;
-    let mut put = Put::set(key, &value);
-    if args.if_version.is_some() {
-        put = put.keeping();
-    }
-    if !args.embedding.is_empty() {
-        put = put.embeddings(&args.embedding);
-    }
-    if let Some(ttl) = args.ttl {
-        put = put.expiry(Expiry::After(ttl));
-    }
-    let fence = enclosing_fence(global, key);
-    put.fence = fence.as_ref();
-    put.expected = args.if_version;
-    let committed = loop {
-        if args.if_absent {
-            let Read::Missing { version } = store.read(key, None).await? else {
-                return Err(Failure::new(
-                    Exit::Mismatch,
-                    format!("{key:?} has a value; nothing was written"),
-                ));
-            };
-            put.expected = Some(version);
-        }
-        match commit(global, store, put).await? {
-            // The other writer may have removed the value again.
-            Committed::Conflict { .. } if args.if_absent => {}
-            committed => break committed,
-        }
-    };
-    match committed {
-        Committed::Applied { versions, .. } => {
-            let version = versions[0];
-            print::result(
-                global,
-                "put",
-                json!({ "key": key, "version": version }),
-                &format!("version {version}"),
-            )
-        }
-        Committed::Conflict { version, .. } => {
-            Err(Failure::new(Exit::Mismatch, format!("{key:?} has version {version}; nothing was written")))
-        }
-        Committed::Fenced { .. } => Err(fenced(key, "written")),
-        other => Err(Failure::new(Exit::Internal, format!("unexpected answer from the store: {other:?}"))),
-    }
-}
-
-/// Adds the embeddings that a shared server computes, if the value has none.
-#[cfg_attr(not(all(unix, feature = "serve")), allow(unused_variables))]
-async fn commit(global: &GlobalArgs, store: &dyn Store, put: Put<'_>) -> Result<Committed, StoreError> {
-    #[cfg(all(unix, feature = "serve"))]
-    if let (Some(server), redfence::memory::Action::Set(value)) = (&global.store_server, put.action)
-        && let Some(kept_version) = match put.embeddings {
-            redfence::memory::Embeddings::Keep => Some(put.expected),
-            redfence::memory::Embeddings::Set(given) => given.is_empty().then_some(None),
-        }
-        && let embeddings = redfence_server::Embeddings::new(Some(crate::remote_store::embedder(server)))
-        && let Some(computed) = embeddings.optional(store, put.key, value, kept_version).await?
-    {
-        let (embedded, other) = computed.add_to(put, store);
-        match store.commit(&Vec::from_iter([embedded].into_iter().chain(other)), new_operation()).await {
-            // Only a store that keeps no sources gives computed embeddings a dimension.
-            Err(StoreError::Dimension { .. } | StoreError::Embedding { .. }) => {}
-            result => return result,
-        }
-    }
-    store.commit(&[put], new_operation()).await
+fn enclosing_folders() -> Vec<Option<std::path::PathBuf>> {
+    Vec::new()
 }
 
 async fn list(
@@ -278,6 +186,7 @@ async fn list(
 async fn search(
     global: &GlobalArgs,
     store: &dyn Store,
+    reads: &RunReads,
     prefix: String,
     args: SearchArgs,
 ) -> Result<(), Failure> {
@@ -287,6 +196,9 @@ async fn search(
     query.near = args.vector;
     query.exact = args.exact;
     let page = store.search(&query).await?;
+    for entry in &page.entries {
+        reads.note_read(&entry.key, entry.version, Rank::Hit)?;
+    }
     if global.json {
         let items: Vec<_> = page.entries.iter().map(print::record).collect();
         return print::document("search", json!({ "items": items, "more": page.more }));
@@ -300,7 +212,7 @@ async fn search(
 
 async fn change_backend(global: &GlobalArgs, store: &dyn Store, from: &str, to: &str) -> Result<(), Failure> {
     if from == to {
-        let next = "for a rebuilt lock service, run redfence memory reset-tokens, or on Redis nodes redfence init --floor";
+        let next = "for a rebuilt lock service, stop the old holders, and run redfence memory reset-tokens, or on Redis nodes redfence init --floor";
         return Err(Failure::new(Exit::Usage, "the two back ends are the same").next(next));
     }
     store.change_backend(&BackendId::new(from), &BackendId::new(to)).await.map_err(|error| match error {

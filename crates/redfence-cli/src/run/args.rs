@@ -149,7 +149,7 @@ The command finds these variables in its environment:
   REDFENCE_VALID_UNTIL_UNIX_MS  the lock's deadline when the command started
   REDFENCE_STATE_FILE           a JSON file with these values, rewritten on each extension
 
-`redfence memory get` and `put` use the token if their own settings name the same lock service.
+`redfence memory put` is refused if the key has changed since the command read it.
 
 Signals are passed on to the command; a second Ctrl-C kills it.
 

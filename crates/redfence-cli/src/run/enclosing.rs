@@ -1,6 +1,7 @@
 //! Tells the redfence commands in a job about the runs that enclose them.
 
 use std::env::var;
+use std::path::{Path, PathBuf};
 
 use redfence::memory::Fence;
 use redfence::{DistributedLock, FencingToken, Lease};
@@ -24,6 +25,8 @@ struct RunFences {
     owner: String,
     /// By lock name. That of the `RESOURCE` argument is the first.
     tokens: Vec<(String, u64)>,
+    /// The run's private directory, unless it could not create one.
+    folder: Option<String>,
 }
 
 /// The value of [`RUNS_VARIABLE`] for the command of a run that holds `leases`.
@@ -44,7 +47,7 @@ pub(crate) fn enclosing_owners() -> Vec<String> {
 }
 
 /// The value of [`FENCES_VARIABLE`] for the command of a run that holds the exclusive `leases`, among them `first`.
-pub(super) fn fences_with(service: &str, first: &Lease, leases: &[Lease]) -> String {
+pub(super) fn fences_with(service: &str, first: &Lease, leases: &[Lease], folder: Option<&Path>) -> String {
     let mut tokens = Vec::new();
     for lease in leases {
         if let Some(token) = lease.token() {
@@ -53,7 +56,11 @@ pub(super) fn fences_with(service: &str, first: &Lease, leases: &[Lease]) -> Str
     }
     tokens.sort_by_key(|(lock_name, _)| lock_name != first.resource());
     let mut runs = enclosing_fences();
-    runs.insert(0, RunFences { service: service.to_owned(), owner: first.owner().to_string(), tokens });
+    let folder = folder.and_then(Path::to_str).map(str::to_owned);
+    runs.insert(
+        0,
+        RunFences { service: service.to_owned(), owner: first.owner().to_string(), tokens, folder },
+    );
     serde_json::json!(runs).to_string()
 }
 
@@ -81,6 +88,11 @@ pub(crate) fn enclosing_fence(global: &GlobalArgs, key: &str) -> Option<Fence> {
     let of_key = tokens.iter().find(|(lock_name, _)| lock_name == key);
     let (lock_name, token) = of_key.or(tokens.first())?;
     Some(Fence::new(locks.backend_id(), FencingToken::from_wire(*token)).for_lock(lock_name))
+}
+
+/// The private directory of each enclosing run that has an exclusive lock, the nearest first.
+pub(crate) fn enclosing_folders() -> Vec<Option<PathBuf>> {
+    enclosing_fences().into_iter().map(|run| run.folder.map(PathBuf::from)).collect()
 }
 
 fn enclosing_fences() -> Vec<RunFences> {

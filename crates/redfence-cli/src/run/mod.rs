@@ -42,7 +42,7 @@ use rustix::process::Signal;
 
 use args::OnLost;
 pub(crate) use args::RunArgs;
-pub(crate) use enclosing::{enclosing_fence, enclosing_owners};
+pub(crate) use enclosing::{enclosing_fence, enclosing_folders, enclosing_owners};
 pub(crate) use waiting::is_held_by_enclosing_run;
 
 use crate::commands::acquire::outage::OutageWait;

@@ -103,7 +103,8 @@ impl LeaseState {
             ..
         } = self.document();
         if let Some(service) = &self.service {
-            command.env(enclosing::FENCES_VARIABLE, enclosing::fences_with(service, &self.lease, &self.all));
+            let fences = enclosing::fences_with(service, &self.lease, &self.all, self.folder());
+            command.env(enclosing::FENCES_VARIABLE, fences);
         }
         let variables = [
             (enclosing::RUNS_VARIABLE, Some(enclosing::runs_with(&self.all).into())),
