@@ -7,33 +7,25 @@ use serde_json::Value;
 
 use super::{ROWS, Run, Workload, assert_at_most};
 use crate::fixture::{STORE_TIMEOUT, StoreKind};
-use crate::support::{PostgresServer, live};
+use crate::support::{DEADLINE, PostgresServer, live, wait_until};
 
-const LOG_PLANS: &str = "ALTER DATABASE postgres SET session_preload_libraries = auto_explain;
-    ALTER DATABASE postgres SET auto_explain.log_min_duration = 0;
+const SETTINGS: &str = "ALTER DATABASE postgres SET session_preload_libraries = auto_explain;
     ALTER DATABASE postgres SET auto_explain.log_nested_statements = on;
     ALTER DATABASE postgres SET auto_explain.log_analyze = on;
     ALTER DATABASE postgres SET auto_explain.log_timing = off;
     ALTER DATABASE postgres SET auto_explain.log_format = json";
 
-const NO_AUTOVACUUM: &str = "ALTER TABLE redfence_value SET (autovacuum_enabled = off);
-    ALTER TABLE redfence_operation SET (autovacuum_enabled = off);
-    ALTER TABLE redfence_mark SET (autovacuum_enabled = off);
-    ALTER TABLE redfence_embedding SET (autovacuum_enabled = off)";
-
 #[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn no_statement_visits_the_rows_of_earlier_calls(_: StoreKind) {
     let server = PostgresServer::start();
+    server.sql(SETTINGS);
+    configure(&server, "autovacuum", "off");
     let url = PostgresServer::url_at(server.addr(), "postgres");
-    let open = async || {
-        Workload::on(Arc::new(
-            PostgresStore::open_within(&url, STORE_TIMEOUT).await.expect("the store opens"),
-        ))
-    };
-    let populating = open().await;
-    server.sql(NO_AUTOVACUUM);
-    populating.populate().await;
-    server.sql(LOG_PLANS);
+    let store = PostgresStore::open_within(&url, STORE_TIMEOUT).await.expect("the store opens");
+    let workload = Workload::on(Arc::new(store));
+    workload.populate().await;
+    configure(&server, "auto_explain.log_min_duration", "0");
+    // The first case also has the plans that its connection has cached while the tables were small.
     let cases = [
         ("no-statistics", "SELECT"),
         ("analyzed", "ANALYZE"),
@@ -41,13 +33,18 @@ async fn no_statement_visits_the_rows_of_earlier_calls(_: StoreKind) {
     ];
     for (case, preparation) in cases {
         server.sql(preparation);
-        // New connections load the settings, and plan with the current statistics.
-        let workload = open().await;
         let logged = server.read_log().len();
         workload.run(case).await;
         let runs = Vec::from_iter(server.read_log()[logged..].split(" plan:\n").skip(1).map(parse));
         assert_at_most(ROWS as u64 / 4, &runs, case);
     }
+}
+
+/// Changes a setting for the open connections too.
+fn configure(server: &PostgresServer, name: &str, value: &str) {
+    server.sql(&format!("ALTER SYSTEM SET {name} = {value}"));
+    server.sql("SELECT pg_reload_conf()");
+    wait_until(DEADLINE, || server.sql(&format!("SHOW {name}")) == value);
 }
 
 fn parse(log: &str) -> Run {
