@@ -17,13 +17,14 @@ const MAX_LAG_SECONDS: u64 = 10;
 /// How to enable the append-only file of a server that has data. Every message that asks for that file ends with
 /// this, because Redis ignores its snapshot when it starts with `appendonly yes`.
 #[doc(hidden)]
-pub const ENABLE_APPEND_ONLY: &str = "enable the append-only file on the running server. Do not only set appendonly \
-    yes and restart: that erases every key of every application. In this order: (1) stop all writers, of other \
-    applications too; (2) run SAVE; (3) run CONFIG SET appendfsync always, and then CONFIG SET appendonly yes; (4) wait \
-    until INFO persistence shows aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and \
-    aof_last_bgrewrite_status:ok; (5) only then run CONFIG REWRITE or, if that fails, put both settings in the \
-    container's command or configuration, and restart it with the same data directory. If the server restarts before \
-    step 5, begin again";
+pub const ENABLE_APPEND_ONLY: &str = "enable the append-only file on the running server. A restart with appendonly \
+    yes before step 4 is complete erases every key of every application. In this order: (1) stop all writers, of other \
+    applications too; (2) run SAVE, and copy dump.rdb elsewhere; (3) run CONFIG SET appendfsync always, and then CONFIG \
+    SET appendonly yes; (4) wait until INFO persistence shows aof_enabled:1, aof_rewrite_in_progress:0, \
+    aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; (5) only then run CONFIG REWRITE. If that fails, or a \
+    container's command or a template sets up the server, put appendonly yes and appendfsync always there, and restart \
+    it with the same data directory; (6) start the writers. If the server restarts before step 5 is complete, it loses \
+    every write since step 2, and you must begin again";
 
 static MAKE_RESTARTS_SAFE: LazyLock<String> = LazyLock::new(|| {
     format!(

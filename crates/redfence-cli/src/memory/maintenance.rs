@@ -39,7 +39,7 @@ pub(super) async fn report_upgrade(global: &GlobalArgs, store: &dyn Store) -> Re
     if let Some(skipped) = findings.iter().find(|finding| finding.code == "store-upgrade-optional") {
         output::note!("warning: {}", skipped.message);
     }
-    print::result(global, "upgrade", json!({}), "the store has the current schema")
+    print::result(global, "upgrade", json!({}), "the store is now up to date")
 }
 
 pub(super) async fn purge(global: &GlobalArgs, store: &dyn Store) -> Result<(), Failure> {

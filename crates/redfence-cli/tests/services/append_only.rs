@@ -6,7 +6,7 @@ use crate::{CommandOutput, redfence};
 const DANGER: &str = "erases every key of every application";
 
 /// What the advice must name, in this order.
-const STEPS: [&str; 10] = [
+const STEPS: [&str; 11] = [
     "all writers",
     "SAVE",
     "CONFIG SET appendfsync always",
@@ -17,6 +17,7 @@ const STEPS: [&str; 10] = [
     "aof_last_bgrewrite_status:ok",
     "CONFIG REWRITE",
     "same data directory",
+    "the writers",
 ];
 
 #[track_caller]

@@ -194,6 +194,7 @@ async fn a_store_of_0_5_0_refuses_fenced_calls_until_its_owner_upgrades_it() {
     let export = folder.path().join("export.jsonl").display().to_string();
     redfence(&["memory", "export", &export, "--store", &url]).expect(0);
 
+    database.upgrade("app").expect(78).expect_stderr("upgrade as own");
     database.upgrade("own").expect(0);
     database.assert_usable("app").await;
     assert_eq!(database.advice("app", "store-functions"), None);

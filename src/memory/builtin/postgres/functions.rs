@@ -38,8 +38,8 @@ const LOCK_BOTH_TABLES: &str = "PERFORM set_config('lock_timeout', '100ms', true
     END LOOP;";
 
 const FENCED_CALLS_REFUSED: &str = "the store has the functions of 0.5.0 or earlier, under which a lock holder's write \
-    can erase an update, so reads and writes under a lock are refused; run redfence memory upgrade --store URL, with the \
-    role that owns the tables in that URL";
+    can erase an update, so calls with a lock's token are refused; as the owner of the tables, run redfence memory \
+    upgrade --store URL";
 
 /// The release whose functions the store has.
 enum Functions {
@@ -133,7 +133,15 @@ pub(super) async fn upgrade(transport: &Transport) -> Result<(), StoreError> {
             let problem = format!("the store keeps the functions of 0.6.0, because {obstacle}");
             return Err(ErrorClass::Permanent.into_store_error(transport.store(), problem));
         }
-        Functions::Of060 { obstacle: None } | Functions::Before060 => {}
+        Functions::Of060 { obstacle: None } => {}
+        Functions::Before060 => {
+            // Every function of those releases lacks the table of marks.
+            let row = lacking(transport, "redfence_expire(text, integer)", "redfence_mark").await?;
+            if let Some(obstacle) = row.as_ref().and_then(obstacle) {
+                let problem = format!("the store keeps the functions of 0.5.0 or earlier, because {obstacle}");
+                return Err(ErrorClass::Permanent.into_store_error(transport.store(), problem));
+            }
+        }
     }
     // The table is locked so that no call runs the old functions on a row that the new ones have changed.
     let statements = format!(

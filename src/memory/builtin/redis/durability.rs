@@ -110,7 +110,7 @@ impl ServerSettings {
             faults.push(Finding::warning(code, message));
         };
         if self.differs("aof_enabled", "1") {
-            add("store-no-aof", "a restart would lose writes, so they are refused", ENABLE_APPEND_ONLY);
+            add("store-no-aof", "a restart would lose writes, because appendonly is no", ENABLE_APPEND_ONLY);
         } else if self.setting_differs("appendfsync", "always")
             || self.setting_differs("no-appendfsync-on-rewrite", "no")
         {
@@ -118,14 +118,15 @@ impl ServerSettings {
                 "store-fsync",
                 "a power failure would lose the latest writes, so writes are refused",
                 "on the running server, run CONFIG SET appendfsync always, CONFIG SET no-appendfsync-on-rewrite no \
-                 and CONFIG REWRITE",
+                 and CONFIG REWRITE, or instead of the last, add both settings to the container's command",
             );
         }
         if self.evicts_values {
             add(
                 "store-eviction",
                 "the server could evict values, so writes are refused",
-                "on the running server, run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE",
+                "on the running server, run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE, or instead of the \
+                 last, add the setting to the container's command",
             );
         }
         faults
