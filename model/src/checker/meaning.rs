@@ -37,6 +37,10 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
             "a lock's newest holder can read, and write what it computed from the current version"
         }
         "only-changes-refuse" => "a write is refused only if another client has written or removed the value",
+        "replaces-held-version" => {
+            "a guarded write replaces only a version that existed while its locks were held"
+        }
+        "only-loss-refuses" => "a guarded write is refused only if one of its locks has ended",
         "true-outcome" => "an update reports truthfully whether it was applied",
         "all-or-nothing" => "an update of several keys writes all of them or none",
         "no-mixed-view" => "the result of an update comes from values that its keys had at one moment",

@@ -14,7 +14,7 @@ use crate::world::scenario::{self, similar};
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 21] = [
+    let models: [Vec<Entry>; 22] = [
         main,
         smaller::queue::scenarios::entries(),
         smaller::recovery::scenarios::entries(),
@@ -33,6 +33,7 @@ pub fn everything() -> Vec<Entry> {
         smaller::priorities::scenarios::entries(),
         smaller::fallback::scenarios::entries(),
         smaller::read_versions::scenarios::entries(),
+        smaller::unread_writes::scenarios::entries(),
         smaller::tasks::scenarios::entries(),
         smaller::embeddings::scenarios::entries(),
         smaller::files::scenarios::entries(),

@@ -19,6 +19,7 @@
 //! | `store_tokens` | An alternative design, in which the store issues the tokens |
 //! | `tasks` | The claims, attempts and reservations of a task |
 //! | `two_locks` | Holders of two locks that write one key |
+//! | `unread_writes` | The guarded write of a key that was not read |
 //! | `update_queue` | Queued updates of one key |
 //! | `updates` | An update of one or two keys under lost replies |
 //! | `waitlist` | The nodes' wait lists under faults |
@@ -41,6 +42,7 @@ pub mod store;
 pub(crate) mod store_tokens;
 pub mod tasks;
 pub mod two_locks;
+pub(crate) mod unread_writes;
 pub mod update_queue;
 pub(crate) mod updates;
 pub mod waitlist;

@@ -17,6 +17,8 @@ mod operation;
 pub mod priority;
 pub mod read_version;
 pub mod receipt;
+#[doc(hidden)]
+pub mod unread_write;
 pub mod update;
 
 pub use fence::{BackendId, Fence};

@@ -28,6 +28,23 @@ impl ReadVersion {
         Self { version, rank, is_refused: false }
     }
 
+    /// Restores a server's record, which has only the [version](Self::version) and whether it
+    /// [yields to a hit](Self::yields_to_hit). That suffices, because a server's reads are never [`Rank::Plain`].
+    #[doc(hidden)]
+    pub const fn from_record(version: u64, yields_to_hit: bool) -> Self {
+        Self::new(version, if yields_to_hit { Rank::Hit } else { Rank::Leased })
+    }
+
+    /// Whether a read of any rank would replace the version.
+    #[doc(hidden)]
+    pub fn yields_to_hit(self) -> bool {
+        self.yields_to(Rank::Hit)
+    }
+
+    fn yields_to(self, rank: Rank) -> bool {
+        rank >= self.rank || self.is_refused
+    }
+
     /// The version that a write must state.
     pub const fn version(self) -> u64 {
         self.version
@@ -35,7 +52,7 @@ impl ReadVersion {
 
     /// Takes a later read, unless the remembered one has a higher rank and has not been refused.
     pub fn note_read(&mut self, version: u64, rank: Rank) {
-        if rank >= self.rank || self.is_refused {
+        if self.yields_to(rank) {
             *self = Self::new(version, rank);
         }
     }

@@ -38,6 +38,9 @@ pub(crate) enum Variant {
     OwnChanges,
     /// In between, a helper reads the key at a lower rank. After a refusal, the worker reads at a lower rank too.
     Glances,
+    /// As under a claim over HTTP: a server stores the version between the requests, and a worker can compute its write
+    /// from a search's hit. After a read of the key, a search is only a glance.
+    Hits,
     /// Each read begins a block of the lock of the key's name, whose token the write carries. A worker can also
     /// write without a read.
     Lock,
@@ -62,6 +65,10 @@ pub(crate) enum Mutant {
     NoRanks,
     /// A refused version keeps its rank.
     RefusalKeepsRank,
+    /// No stored version yields to a hit.
+    RecordNeverYields,
+    /// Every stored version does.
+    RecordAlwaysYields,
     /// A write carries no token.
     NoToken,
 }
@@ -83,6 +90,8 @@ enum Request {
 struct Worker {
     request: Request,
     remembered: Option<ReadVersion>,
+    /// Whether it has computed its write from a hit.
+    uses_hit: bool,
     /// The token of its latest block, or 0 without a lock.
     token: u64,
     /// Another client has written or removed the value since the read. Only the properties use this.
@@ -117,6 +126,8 @@ pub(crate) enum Action {
     OwnChange(usize),
     /// See [`Variant::Glances`].
     Glance(usize),
+    /// This worker reads by a search. See [`Variant::Hits`].
+    Search(usize),
     /// This worker begins a block that does not read.
     SkipRead(usize),
     Expire,
@@ -138,6 +149,14 @@ impl State {
         worker.request = Request::Write;
         worker.has_missed_change = false;
         worker.has_change_after_expiry = false;
+    }
+
+    fn read(&mut self, who: usize, rank: Rank) {
+        let version = self.key.version();
+        let worker = &mut self.workers[who];
+        worker.remembered.get_or_insert(ReadVersion::new(version, rank)).note_read(version, rank);
+        worker.uses_hit = rank == Rank::Hit;
+        self.know(who);
     }
 
     fn begin_block(&mut self, who: usize) {
@@ -169,11 +188,21 @@ impl ReadVersionsModel {
         if self.variant == Variant::Lock {
             state.begin_block(who);
         }
-        let version = state.key.version();
-        let first_rank = if self.variant == Variant::Glances { Rank::Leased } else { Rank::Plain };
-        let remembered = state.workers[who].remembered.get_or_insert(ReadVersion::new(version, first_rank));
-        remembered.note_read(version, Rank::Plain);
-        state.know(who);
+        let rank = match (self.variant, state.workers[who].remembered) {
+            (Variant::Hits, _) | (Variant::Glances, None) => Rank::Leased,
+            _ => Rank::Plain,
+        };
+        state.read(who, rank);
+    }
+
+    /// What a server restores from its record of `read`.
+    fn restored(&self, read: ReadVersion) -> ReadVersion {
+        let yields_to_hit = match self.mutant {
+            Some(Mutant::RecordNeverYields) => false,
+            Some(Mutant::RecordAlwaysYields) => true,
+            _ => read.yields_to_hit(),
+        };
+        ReadVersion::from_record(read.version(), yields_to_hit)
     }
 
     fn glance(&self, state: &mut State, who: usize) {
@@ -265,7 +294,9 @@ impl Model for ReadVersionsModel {
             for (who, worker) in state.workers.iter().enumerate() {
                 match (self.variant, worker.request) {
                     (Variant::OwnChanges, Request::Write) => actions.push(Action::OwnChange(who)),
-                    (Variant::Glances, Request::Write) => actions.push(Action::Glance(who)),
+                    (Variant::Hits, Request::Read) => actions.push(Action::Search(who)),
+                    (Variant::Hits, Request::Write) if worker.uses_hit => actions.push(Action::Search(who)),
+                    (Variant::Glances | Variant::Hits, Request::Write) => actions.push(Action::Glance(who)),
                     (Variant::Lock, Request::Read) => actions.push(Action::SkipRead(who)),
                     _ => {}
                 }
@@ -279,11 +310,17 @@ impl Model for ReadVersionsModel {
             Action::Perform(who) => self.perform(&mut state, who),
             Action::OwnChange(who) => self.change(&mut state, who),
             Action::Glance(who) => self.glance(&mut state, who),
+            Action::Search(who) => state.read(who, Rank::Hit),
             Action::SkipRead(who) => state.begin_block(who),
             Action::Expire => state.key.expire(DEADLINE),
             Action::Remove => {
                 state.key.remove(None, None, state.new_operation());
                 state.note_change();
+            }
+        }
+        if self.variant == Variant::Hits {
+            for worker in &mut state.workers {
+                worker.remembered = worker.remembered.map(|read| self.restored(read));
             }
         }
         Some(state)
@@ -311,6 +348,7 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
             return format!("{} changes the value itself, which creates version {version}", client(who));
         }
         Action::Glance(who) => return format!("a helper of {} reads version {version}", client(who)),
+        Action::Search(who) => return format!("{} finds version {version} by a search", client(who)),
         Action::SkipRead(who) => return format!("{} acquires the lock, and does not read", client(who)),
         Action::Perform(who) => who,
     };

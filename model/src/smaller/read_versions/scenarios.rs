@@ -20,6 +20,7 @@ pub(crate) fn entries() -> Vec<Entry> {
             Variant::Nothing => "",
             Variant::OwnChanges => ", own changes",
             Variant::Glances => ", reads of lower ranks",
+            Variant::Hits => ", searches, versions in a server's records",
             Variant::Lock => ", 4 blocks of a lock",
         };
         let assumptions_text = format!("2 workers, 6 versions{more}{}", mutant_assumption(mutant));
@@ -86,6 +87,25 @@ pub(crate) fn entries() -> Vec<Entry> {
             ("read-version-refusal-keeps-rank", "a worker reads again, and is still refused"),
             Some(Mutant::RefusalKeepsRank),
             &["only-changes-refuse"],
+        ),
+        scenario(
+            Variant::Hits,
+            ("read-version-hits", "a hit replaces a hit or a refused read, and no other read"),
+            None,
+            &[],
+        )
+        .with_states(25_069),
+        scenario(
+            Variant::Hits,
+            ("read-version-record-never-yields", "a worker searches again, and is still refused"),
+            Some(Mutant::RecordNeverYields),
+            &["only-changes-refuse"],
+        ),
+        scenario(
+            Variant::Hits,
+            ("read-version-record-always-yields", "a hit hides the write after a read"),
+            Some(Mutant::RecordAlwaysYields),
+            &["no-lost-update"],
         ),
         scenario(
             Variant::Lock,
