@@ -22,6 +22,7 @@ use super::text::json_error;
 use crate::service::Service;
 use crate::service::content::{Condition, Content};
 use crate::service::keys::{checked_client_key, new_idempotency_key};
+use crate::service::reads::Recording;
 use crate::service::turns::{Caller, Wanted};
 use crate::service::write::{MAX_RESERVATION_WAIT, WriteOutcome};
 use crate::service::writer::Writer;
@@ -171,8 +172,8 @@ impl Session {
         let lock = edit.lock_id.as_deref();
         let failed = |error| write_failed(error, call.idempotency_key);
         // The write checks the version, the lock and the claim, so the read needs no fence.
-        let read =
-            self.service.reader(&self.client, &edit.key)?.read(Fetch::default().with_embeddings()).await;
+        let reader = self.service.reader(&self.client, &edit.key)?;
+        let read = reader.read(Fetch::default().with_embeddings(), Recording::Never).await;
         let (old, version) = match read.map_err(refusal_without_effect)? {
             Read::Value { value: entry, version } => (Some(entry), version),
             Read::Missing { version } => (None, version),

@@ -1,6 +1,6 @@
 //! The locks of one session, and the agents that they belong to.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -13,15 +13,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::caller::Caller;
 use super::hold::HoldDeadline;
 use crate::service::leases::{LocalLease, LocalLeases};
+use crate::service::reads::LockReads;
 
 /// How many losses wait for the next call of their agent. The oldest are dropped.
 const MAX_UNREPORTED_LOSSES: usize = 1_000;
 
 /// How many locks one session can hold. Every result lists them.
 pub(super) const MAX_LOCKS: usize = 100;
-
-/// Of how many keys a lock remembers the read. A result for any other needs its version or a read under its claim.
-const MAX_READS: usize = 10_000;
 
 /// One call of `lock_acquire`.
 pub(super) struct AcquireCall {
@@ -65,8 +63,7 @@ pub(super) struct LockHandle {
     pub(super) file_lock: Option<SessionLease>,
     pub(super) hold: Arc<HoldDeadline>,
     request: Arc<AcquireCall>,
-    /// The version of each key that was read under this lock.
-    reads: HashMap<String, u64>,
+    reads: LockReads,
     /// A loss that the nodes have reported before the renewal noticed it.
     lost: Option<LostReason>,
     tasks: Vec<AbortOnDropHandle<()>>,
@@ -95,7 +92,7 @@ impl LockHandle {
                 release_second.await;
             })));
         }
-        Self { held, file_lock, hold, request, reads: HashMap::new(), lost: None, tasks }
+        Self { held, file_lock, hold, request, reads: LockReads::default(), lost: None, tasks }
     }
 
     pub(super) fn leases(&self) -> Vec<Lease> {
@@ -198,18 +195,9 @@ impl HeldLocks {
         Some(handle)
     }
 
-    /// Notes a read under the lock that a call names, if any. Without `replaces`, an earlier read stays.
-    pub(super) fn note_read(&mut self, id: Option<&str>, key: &str, version: u64, replaces: bool) {
-        let Some(LockHandle { reads, .. }) = id.and_then(|id| self.handles.get_mut(id)) else { return };
-        match reads.get_mut(key) {
-            Some(known) if replaces => *known = version,
-            Some(_) => {}
-            None => reads.extend((reads.len() < MAX_READS).then(|| (key.to_owned(), version))),
-        }
-    }
-
-    pub(super) fn read_version(&self, id: Option<&str>, key: &str) -> Option<u64> {
-        self.handles.get(id?)?.reads.get(key).copied()
+    /// The reads of the lock that a call names, if any.
+    pub(super) fn reads(&self, id: Option<&str>) -> Option<LockReads> {
+        self.handles.get(id?).map(|handle| handle.reads.clone())
     }
 
     pub(super) fn mark_lost(&mut self, id: &str, reason: LostReason) {

@@ -1,6 +1,6 @@
 //! Tools for shared memory.
 
-use redfence::memory::{Entry, Fetch, Filter, Page, Query, Read, SharedMemory, StoreError};
+use redfence::memory::{Entry, Fetch, Filter, Page, Query, Read, StoreError};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
@@ -14,12 +14,13 @@ use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{encode_value, with_text};
 use crate::EmbedderError;
-use crate::service::claim_reads::{ClaimReads, parse_claim_id};
-use crate::service::client::Right;
+use crate::service::claim_reads::parse_claim_id;
 use crate::service::content::{Condition, Content};
 use crate::service::embeddings::Computed;
 use crate::service::keys::new_idempotency_key;
 use crate::service::memory::describe_and_log;
+use crate::service::reads::{ClaimMemory, Recording};
+use crate::service::reservations::Renewer;
 use crate::service::write::WriteOutcome;
 
 /// The maximum number of search results. It is small because they all enter the model's context.
@@ -132,8 +133,13 @@ impl Session {
         let fence = self.fence(arguments.lock_id.as_deref())?;
         let mut options = Fetch::default();
         options.fence = fence.as_ref();
+        let lock_reads = self.held().reads(arguments.lock_id.as_deref());
+        let recording =
+            if arguments.part.is_continuation() { Recording::IfUnread } else { Recording::Always };
         let read = match (arguments.reserve, &arguments.lock_id) {
-            (false, _) => reader.under_claim(claimed.as_ref()).read(options).await,
+            (false, _) => {
+                reader.under_claim(claimed.as_ref()).under_lock(lock_reads).read(options, recording).await
+            }
             (true, None) => return Err(Refusal::new("rejected", "reserve needs a lock_id.")),
             (true, Some(id)) => {
                 let lease = self.lease(id)?;
@@ -141,7 +147,8 @@ impl Session {
                 self.service
                     .writer(&self.client, &arguments.key)?
                     .under_claim(claimed.as_ref())
-                    .reserve(options, lost)
+                    .under_lock(lock_reads)
+                    .reserve(Renewer::Server, options, recording, lost)
                     .await
             }
         };
@@ -153,12 +160,6 @@ impl Session {
             Read::Fenced { seen } => return Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
         };
         self.partial_reads().note(Text::Value(&arguments.key), version, &item, "value");
-        // A later part may come from a newer version than the first.
-        let replaces = !arguments.part.is_continuation();
-        if let Some(claim_reads) = self.claim_reads(arguments.claim_id.as_deref()) {
-            claim_reads.note_read(&arguments.key, version, replaces).await.map_err(refusal_without_effect)?;
-        }
-        self.held().note_read(arguments.lock_id.as_deref(), &arguments.key, version, replaces);
         Ok(item)
     }
 
@@ -229,7 +230,9 @@ impl Session {
 
     async fn write(&self, update: &Update) -> Result<Value, Refusal> {
         let claimed = self.claim_memory(update.claim_id.as_deref())?;
-        let writer = self.service.writer(&self.client, &update.key)?.under_claim(claimed.as_ref());
+        let lock_reads = self.held().reads(update.lock_id.as_deref());
+        let writer = self.service.writer(&self.client, &update.key)?;
+        let writer = writer.under_claim(claimed.as_ref()).under_lock(lock_reads);
         let idempotency_key = update.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
         let scoped = self.scoped_key(Some(&idempotency_key))?.unwrap_or_default();
         let value = encode_value(&update.value, update.json);
@@ -246,6 +249,7 @@ impl Session {
         let stored = self.stored(&update.key).await?;
         let checked = self.check_replacement(&update.key, &stored, update.expected_version, &update.value);
         let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
+        write.count_as_read();
         let computed = match &checked {
             Ok(encoded) => {
                 let value = encoded.as_deref().unwrap_or(value.as_bytes());
@@ -270,7 +274,7 @@ impl Session {
         };
         match outcome {
             WriteOutcome::Applied { version } => {
-                self.note_own_write(update, version).await;
+                self.partial_reads().note_whole(Text::Value(&update.key), version);
                 let mut applied = json!({ "version": version });
                 if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
@@ -303,26 +307,10 @@ impl Session {
     }
 
     /// The memory that a claim fences, if the model names one.
-    pub(super) fn claim_memory(&self, claim_id: Option<&str>) -> Result<Option<SharedMemory>, Refusal> {
+    pub(super) fn claim_memory(&self, claim_id: Option<&str>) -> Result<Option<ClaimMemory>, Refusal> {
         let Some(id) = claim_id else { return Ok(None) };
         let (queue, claim) = parse_claim_id(id).ok_or_else(Refusal::malformed_claim_id)?;
-        Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced_without_reads(&claim)))
-    }
-
-    /// The reads under a claim, if the model names one.
-    fn claim_reads(&self, id: Option<&str>) -> Option<ClaimReads<'_>> {
-        let (queue, claim) = parse_claim_id(id?)?;
-        Some(ClaimReads::new(&self.service.memory, queue, &claim))
-    }
-
-    /// Lets a later result build on the model's own update.
-    async fn note_own_write(&self, update: &Update, version: u64) {
-        self.partial_reads().note_whole(Text::Value(&update.key), version);
-        self.held().note_read(update.lock_id.as_deref(), &update.key, version, true);
-        if let Some(claim_reads) = self.claim_reads(update.claim_id.as_deref()) {
-            // If this fails, the result is refused until the key is read again.
-            let _ = claim_reads.note_read(&update.key, version, true).await;
-        }
+        Ok(Some(self.service.memory_of_claim(&self.client, queue, &claim)?))
     }
 }
 

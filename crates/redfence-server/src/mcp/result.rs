@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::service::client::Forbidden;
 use crate::service::memory::describe_and_log;
+use crate::service::versions::without_effect;
 
 /// A tool's error, with advice for the model.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -125,12 +126,4 @@ pub(super) fn tool_result(
 pub(super) fn refusal_without_effect(error: StoreError) -> Refusal {
     let cause = json!({ "cause": describe_and_log(&error) });
     Refusal::from(without_effect(error)).with(cause)
-}
-
-/// Reports a missing reply as an outage, for a request that cannot have changed a value.
-pub(super) fn without_effect(error: StoreError) -> StoreError {
-    match error {
-        StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
-        error => error,
-    }
 }

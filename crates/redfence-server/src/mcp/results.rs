@@ -1,20 +1,17 @@
 //! Completes a task with the results that a model has given.
 
-use std::collections::HashMap;
-
-use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
+use redfence::memory::recipes::{Claim, Completion, TaskError, TaskQueue};
 use rmcp::schemars::{self, JsonSchema};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::recipes::key_reused;
-use super::result::{Refusal, without_effect};
+use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::encode_value;
-use crate::service::claim_reads::ClaimReads;
 use crate::service::client::Right;
-use crate::service::results::{MAX_RESULTS, TaskResult};
-use crate::service::write::WriteOutcome;
+use crate::service::results::TaskResult;
+use crate::service::write::{Write, WriteOutcome};
 
 /// A value to write.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -52,24 +49,21 @@ impl Session {
     /// The inner error refuses the results, and leaves the claim as it is.
     pub(super) async fn complete(
         &self,
+        name: &str,
         queue: &TaskQueue,
         claim: &Claim,
-        claim_reads: &ClaimReads<'_>,
         call: CompleteCall<'_>,
     ) -> Result<Result<(), Refusal>, TaskError> {
-        let mut results = match self.allowed_results(call.results) {
+        let results = match self.allowed_results(call.results) {
             Ok(results) => results,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let mut under_claim = HashMap::new();
-        if results.iter().any(|result| result.expected.is_none()) {
-            under_claim = claim_reads.versions().await.map_err(without_effect)?;
-        }
-        let checked = self.check_results(&call, &under_claim, &mut results).await;
         // Without results, a lock has nothing to protect.
         let lock_id = if results.is_empty() { None } else { call.lock_id };
         let attempt = lock_id.unwrap_or_default().as_bytes();
-        let mut write = self.service.completion(queue, claim, &results, attempt, call.is_keyed)?;
+        let mut write = self.service.completion((name, queue), claim, &results, attempt, call.is_keyed)?;
+        write.set_lock_reads(self.held().reads(lock_id));
+        let checked = self.check_results(&call, &mut write).await;
         let outcome = match &checked {
             Ok(checked) => {
                 for (index, value) in &checked.encoded {
@@ -108,21 +102,18 @@ impl Session {
     async fn check_results<'a>(
         &self,
         call: &CompleteCall<'a>,
-        under_claim: &HashMap<String, u64>,
-        results: &mut [TaskResult],
+        write: &mut Write<'_, Completion<'_>>,
     ) -> Result<Checked<'a>, Refusal> {
         let mut checked = Checked::default();
-        // The write refuses any more.
-        for (index, (given, result)) in call.results.iter().zip(results).enumerate().take(MAX_RESULTS) {
+        for (index, given) in call.results.iter().enumerate() {
             let key = given.key.as_str();
             let stored = self.stored(key).await?;
-            let under_lock = self.held().read_version(call.lock_id, key);
-            let read = under_lock.or(under_claim.get(key).copied());
+            let read = write.read_version(index).await.map_err(refusal_without_effect)?;
             // No value has version 0, so an unread result replaces none.
             let without_value = if stored.value.is_none() { stored.version } else { 0 };
             let expected = given.expected_version.or(read).unwrap_or(without_value);
             if given.expected_version.is_none() {
-                result.read_version = Some(expected);
+                write.set_read_version(index, expected);
                 if expected != stored.version && stored.value.is_some() {
                     checked.unread.push(key);
                     continue;

@@ -20,7 +20,7 @@ use super::result::Refusal;
 use super::results::{CompleteCall, NewResult};
 use super::session::Session;
 use super::text::with_text;
-use crate::service::claim_reads::{ClaimReads, claim_id, parse_claim_id};
+use crate::service::claim_reads::{claim_id, parse_claim_id};
 
 /// The queue to claim a task from.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -254,9 +254,8 @@ impl Session {
         // Remove the claim from the session first. Its renewal may notice that this call has ended it, which
         // must not be reported as a loss.
         let renewed = self.claims().remove(&id);
-        let claim_reads = ClaimReads::new(&self.service.memory, name, &claim);
         let ended = match ending {
-            ClaimEnd::Complete(call) => Box::pin(self.complete(&queue, &claim, &claim_reads, call)).await,
+            ClaimEnd::Complete(call) => Box::pin(self.complete(name, &queue, &claim, call)).await,
             ClaimEnd::GiveBack(back) => {
                 let delay = Duration::from_secs(back.delay_s.into());
                 match (back.error.as_deref(), back.delay_s) {
@@ -273,7 +272,7 @@ impl Session {
         };
         if matches!(ended, Ok(Ok(())) | Err(TaskError::Stale { .. })) {
             renewed.into_iter().for_each(RenewedClaim::stop);
-            claim_reads.forget().await;
+            self.service.forget_claim(name, &claim).await;
         } else if let Some(renewed) = renewed {
             self.claims().insert(id, renewed);
         }

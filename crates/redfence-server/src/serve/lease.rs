@@ -107,6 +107,17 @@ impl ClientLeases {
         };
         Ok(ClientLease::Portable(portable))
     }
+
+    /// Fails unless the client's lease is still held. It also asks the nodes about a local lease, for a write
+    /// without the token that would expose a broken lock. If they cannot say, the known validity decides.
+    pub(super) async fn confirm(&self, id: &str, client: &Client) -> Result<(), Problem> {
+        if let ClientLease::Local(service, held) = self.find(id, client, Lookup::Verified).await?
+            && service.locks.is_known_lost(&held.lease).await
+        {
+            return Err(Problem::lost(LostReason::QuorumGone));
+        }
+        Ok(())
+    }
 }
 
 impl ClientLease {

@@ -27,9 +27,14 @@
 //!   to a minute. At `--max-leases`, acquisitions look for such leases, and a release that awaits the nodes
 //!   is not repeated.
 //! - **Reads.** `HEAD` counts as a read. A page of a listing or a search ends at 4 MiB of values.
-//! - **`Redfence-Read-Version`** clears embeddings and expiry, waits for no other writer, and cannot be
-//!   combined with `If-Match` or `If-None-Match`. For an idempotency key, another version is a new attempt.
-//!   `/results` refuses the header, and takes a `read_version` for each result.
+//! - **`Redfence-Read-Version`** waits for no reservation or priority, and cannot be combined with `If-Match`
+//!   or `If-None-Match`. For an idempotency key, another version is a new attempt. `/results` refuses the
+//!   header, and takes a `read_version` for each result. A value that has expired since the read leaves no
+//!   embeddings or expiry to keep.
+//! - **Guarded writes** wait for no reservation or priority, and need no right to read. For an idempotency key,
+//!   other guards or another `Redfence-Guard-Version` are a new attempt. Under a claim that has read the key, the
+//!   write states that version instead, and its guards are checked once. If the nodes cannot say whether a guard
+//!   is held, as on ZooKeeper, its known validity decides.
 //! - **Reservations.** A conditional write without a lease waits up to 5 s for one, and then gets `conflict`.
 //!   A reservation ends when its holder writes or releases the lock, or when its server shuts down. An
 //!   expiry, or a release through another server, ends it about 1 s later.
@@ -37,8 +42,9 @@
 //!   update's priority gets `contended`. That is no refusal: resend it to go on waiting. A task's results
 //!   wait for a priority only if they have an idempotency key.
 //! - **Claims** have no event stream and no maximum hold. Their IDs work on every server of the store, for
-//!   every client that may write the queue. Each read under a claim costs a write in the store, whose record
-//!   is deleted with the claim, or within 10 minutes if it is taken over or cancelled.
+//!   every client that may write the queue. Each read or search under a claim costs a write in the store, whose
+//!   records are deleted with the claim, or within 10 minutes if it is taken over or cancelled. A search
+//!   succeeds even if the claim has ended.
 //! - **The idempotency key of a write** is scoped to its memory key, or to a transaction's set of keys.
 //! - **Transactions** need the right `write` for every key in `expected`.
 

@@ -95,6 +95,9 @@ pub(crate) struct ProblemDocument {
     /// `no_quorum`: `unusable` if waiting will not help, as with a wrong password for the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
+    /// If the problem concerns a lease in `Redfence-Guard`: its index there, from 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) guard: Option<usize>,
     /// `conflict`, `missing`: the current version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<u64>,

@@ -10,7 +10,7 @@ use axum::http::HeaderMap;
 use futures_util::FutureExt;
 use metrics_exporter_prometheus::PrometheusHandle;
 use redfence::health::HealthCheck;
-use redfence::memory::{Fence, SharedMemory};
+use redfence::memory::Fence;
 
 use super::access::Access;
 use super::capacity::Capacity;
@@ -22,8 +22,8 @@ use super::parked::ParkedAcquisitions;
 use super::problem::Problem;
 use super::release::Releases;
 use crate::service::Service;
-use crate::service::claim_reads::ClaimReads;
-use crate::service::client::{Client, Right};
+use crate::service::client::Client;
+use crate::service::reads::ClaimMemory;
 
 /// The header that names the lease under which a client reads or writes.
 pub(super) const LEASE_HEADER: &str = "redfence-lease";
@@ -105,15 +105,9 @@ impl ServerState {
         &self,
         client: &Client,
         headers: &HeaderMap,
-    ) -> Result<Option<SharedMemory>, Problem> {
+    ) -> Result<Option<ClaimMemory>, Problem> {
         let Some(ClaimId { queue, claim, .. }) = LeaseHeader::parse(headers)?.claim else { return Ok(None) };
-        Ok(Some(self.queue(client, Right::Write, &queue)?.fenced_without_reads(&claim)))
-    }
-
-    /// The reads under a claim, if the request names one. The caller has obtained that claim's memory.
-    pub(super) fn claim_reads(&self, headers: &HeaderMap) -> Result<Option<ClaimReads<'_>>, Problem> {
-        let claim = LeaseHeader::parse(headers)?.claim;
-        Ok(claim.map(|ClaimId { queue, claim, .. }| ClaimReads::new(&self.memory, &queue, &claim)))
+        Ok(Some(self.memory_of_claim(client, &queue, &claim)?))
     }
 }
 

@@ -12,7 +12,7 @@ pub(crate) enum Condition {
     Absent,
 }
 
-/// What to write. Omitted embeddings and expiry are kept under [`Condition::Version`], else cleared.
+/// What to write. Omitted embeddings and expiry are kept under [`Condition::Version`] or a read version, else cleared.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Content<'a> {
     /// `None` removes the value.

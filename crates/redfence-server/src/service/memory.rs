@@ -6,9 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::{LockState, Overview};
 use redfence::memory::recipes::{Budget, TaskQueue};
-use redfence::memory::{
-    Entry, Fence, Fetch, Page, Query, Read, SharedMemory, Store, StoreError, UpdateError,
-};
+use redfence::memory::{Entry, Fence, Fetch, Page, Query, Read, Store, StoreError, UpdateError};
 use redfence::{FencingToken, Owner};
 use redfence_proto::memory::fencing::successor;
 
@@ -17,6 +15,7 @@ use super::client::{Client, Forbidden, Right};
 use super::embeddings;
 use super::keys::checked_client_key;
 use super::leases::LocalLease;
+use super::reads::{ClaimMemory, LockReads, Reads, Recording};
 use super::search::{MAX_SCANNED_KEYS, PAGE_BYTES, Search};
 use super::writer::Writer;
 
@@ -25,6 +24,7 @@ pub(crate) struct Reader<'a> {
     store: &'a dyn Store,
     key: &'a str,
     may_write: bool,
+    reads: Reads,
 }
 
 /// Why the store has rejected the token of a lease that is still held.
@@ -38,12 +38,14 @@ pub(crate) enum FenceCause {
 impl Service {
     pub(crate) fn reader<'a>(&'a self, client: &Client, key: &'a str) -> Result<Reader<'a>, Forbidden> {
         client.require(Right::Read, key)?;
-        Ok(Reader { store: &**self.memory.store(), key, may_write: client.can(Right::Write, key) })
+        let may_write = client.can(Right::Write, key);
+        Ok(Reader { store: &**self.memory.store(), key, may_write, reads: Reads::default() })
     }
 
     pub(crate) fn writer<'a>(&'a self, client: &Client, key: &'a str) -> Result<Writer<'a>, Forbidden> {
         client.require(Right::Write, key)?;
-        Ok(Writer { service: self, memory: &self.memory, key, may_read: client.can(Right::Read, key) })
+        let may_read = client.can(Right::Read, key);
+        Ok(Writer { service: self, memory: &self.memory, key, may_read, reads: Reads::default() })
     }
 
     pub(crate) fn budget(&self, client: &Client, right: Right, name: &str) -> Result<Budget, Forbidden> {
@@ -86,13 +88,29 @@ impl Service {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads through the memory of a claim, if there is one.
-    pub(crate) fn under_claim(self, claimed: Option<&'a SharedMemory>) -> Self {
-        Self { store: claimed.map_or(self.store, |memory| &**memory.store()), ..self }
+    /// Reads through the memory of a claim, if there is one, and records its reads and hits.
+    pub(crate) fn under_claim(mut self, claimed: Option<&'a ClaimMemory>) -> Self {
+        if let Some(claimed) = claimed {
+            self.store = &**claimed.memory.store();
+            self.reads.claim = Some(claimed.reads.clone());
+        }
+        self
     }
 
-    pub(crate) async fn read(&self, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
-        self.store.fetch(checked_client_key(self.key)?, options).await
+    /// Records the reads of an MCP lock, if there is one.
+    pub(crate) fn under_lock(mut self, reads: Option<LockReads>) -> Self {
+        self.reads.lock = reads;
+        self
+    }
+
+    pub(crate) async fn read(
+        &self,
+        options: Fetch<'_>,
+        recording: Recording,
+    ) -> Result<Read<Entry>, StoreError> {
+        let read = self.store.fetch(checked_client_key(self.key)?, options).await?;
+        self.reads.note_read(self.key, &read, recording).await?;
+        Ok(read)
     }
 
     /// Runs a [`Search`] with this key as the prefix.
@@ -102,7 +120,10 @@ impl<'a> Reader<'a> {
         after: Option<&str>,
         limit: usize,
     ) -> Result<(Vec<Entry>, Option<String>), StoreError> {
-        Search { prefix: checked_client_key(self.key)?, text, after, limit }.run(self.store).await
+        let search = Search { prefix: checked_client_key(self.key)?, text, after, limit };
+        let (hits, next) = search.run(self.store).await?;
+        self.reads.note_hits(&hits).await?;
+        Ok((hits, next))
     }
 
     /// Continues a phrase search over as many pages as needed, for a client without a cursor. Returns
@@ -137,7 +158,9 @@ impl<'a> Reader<'a> {
 
     /// Runs a query in the store, with this key as the prefix.
     pub(crate) async fn query(&self, query: Query) -> Result<Page, StoreError> {
-        self.store.search(&self.restrict(query)?).await
+        let page = self.store.search(&self.restrict(query)?).await?;
+        self.reads.note_hits(&page.entries).await?;
+        Ok(page)
     }
 
     fn restrict(&self, mut query: Query) -> Result<Query, StoreError> {
@@ -148,7 +171,9 @@ impl<'a> Reader<'a> {
 
     /// Runs a vector query. Also returns how many values below the prefix it could not rank.
     pub(crate) async fn query_by_meaning(&self, query: Query) -> Result<(Page, u64), StoreError> {
-        embeddings::search(self.store, self.restrict(query)?).await
+        let (page, unranked) = embeddings::search(self.store, self.restrict(query)?).await?;
+        self.reads.note_hits(&page.entries).await?;
+        Ok((page, unranked))
     }
 
     pub(crate) async fn keys(&self, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {

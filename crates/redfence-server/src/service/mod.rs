@@ -10,6 +10,8 @@ pub(crate) mod content;
 pub(crate) mod digest;
 pub(crate) mod embedder;
 pub(crate) mod embeddings;
+mod guard_queues;
+pub(crate) mod guarded_write;
 mod history;
 pub(crate) mod json_size;
 pub(crate) mod keys;
@@ -17,10 +19,14 @@ pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod memory;
 mod priorities;
+mod puts;
+pub(crate) mod reads;
 mod recipes;
 pub(crate) mod reservations;
 pub(crate) mod results;
 pub(crate) mod search;
+#[cfg(test)]
+mod test_service;
 pub(crate) mod transactions;
 pub(crate) mod turns;
 pub(crate) mod versions;
@@ -30,6 +36,7 @@ mod workers;
 pub(crate) mod write;
 pub(crate) mod write_count;
 pub(crate) mod write_log;
+mod write_reads;
 pub(crate) mod writer;
 
 use std::sync::Arc;
@@ -41,6 +48,7 @@ use redfence::memory::{SharedMemory, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use guard_queues::GuardQueues;
 use leases::LocalLeases;
 use reservations::Reservations;
 use turns::Turns;
@@ -57,6 +65,7 @@ pub(crate) struct Service {
     pub(crate) embeddings: embeddings::Embeddings,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) turns: Turns,
+    guard_queues: GuardQueues,
     pub(crate) leases: Arc<LocalLeases>,
     pub(crate) workers: StoreWorkers,
     /// One permit for each held or pending lease.
@@ -80,6 +89,7 @@ impl Service {
         Self {
             leases: Arc::new(LocalLeases::new(Arc::clone(&clock), stop.clone())),
             turns: Turns::new(Arc::clone(memory.store()), Arc::clone(&clock)),
+            guard_queues: GuardQueues::new(Arc::clone(&clock)),
             clock,
             memory,
             embeddings: embeddings::Embeddings::default(),

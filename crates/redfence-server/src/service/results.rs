@@ -6,10 +6,14 @@ use redfence::memory::recipes::{Claim, Completion, TaskError, TaskQueue};
 use redfence::memory::{KeyedWrite, Put, StoreError, UpdateError};
 
 use super::Service;
+use super::claim_reads::ClaimReads;
 use super::client::{Client, Forbidden, Right};
 use super::content::{Condition, Content};
 use super::keys::checked_client_key;
-use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
+use super::puts::Part;
+use super::reads::Reads;
+use super::write::{Transaction, Write};
+use super::write_reads::{AfterWrite, WriteReads};
 
 /// A task's results are limited because the store writes them in one transaction, which can block other
 /// writers.
@@ -34,10 +38,12 @@ impl TaskResult {
         client.require(Right::Write, &key).map(|()| Self { key, value, expected, read_version: None })
     }
 
-    fn requested(&self) -> Result<Put<'_>, StoreError> {
+    fn part(&self) -> Result<Part<'_>, StoreError> {
         let content = Content { value: Some(&self.value), ..Content::default() };
-        Ok(content
-            .put(checked_client_key(&self.key)?, self.expected.map_or(Condition::Always, Condition::Version)))
+        let condition = self.expected.map_or(Condition::Always, Condition::Version);
+        let mut part = Part::new(checked_client_key(&self.key)?, content, condition);
+        part.read_version = self.read_version;
+        Ok(part)
     }
 }
 
@@ -47,7 +53,7 @@ impl Service {
     /// receipt ties to the earlier ones.
     pub(crate) fn completion<'a>(
         &'a self,
-        queue: &'a TaskQueue,
+        (name, queue): (&str, &'a TaskQueue),
         claim: &'a Claim,
         results: &'a [TaskResult],
         attempt: &[u8],
@@ -57,25 +63,17 @@ impl Service {
             let problem = format!("a task can have at most {MAX_RESULTS} results");
             return Err(StoreError::Invalid { problem }.into());
         }
-        let requested = results.iter().map(TaskResult::requested).collect::<Result<Vec<_>, _>>()?;
+        let parts = results.iter().map(TaskResult::part).collect::<Result<Vec<_>, _>>()?;
+        let requested: Vec<_> = parts.iter().map(|part| part.put).collect();
         let transaction = Completion::new(queue, claim, &requested, attempt)?;
-        let part = |(put, &TaskResult { read_version, .. }): (Put<'a>, &TaskResult)| Part {
-            put,
-            read_version,
-            if_absent: false,
-            wants_embeddings: true,
-            may_read: false,
-        };
-        Ok(Write {
-            service: self,
-            store: &**self.memory.store(),
-            transaction,
-            parts: requested.into_iter().zip(results).map(part).collect(),
-            computed: None,
-            wait: if is_keyed { MAX_RESERVATION_WAIT } else { Duration::ZERO },
-            waits_if_reserved: false,
-            turn: None,
-        })
+        let mut write = Write::new(self, &**self.memory.store(), transaction, parts);
+        let reads = Reads { claim: Some(ClaimReads::new(&self.memory, name, claim)), lock: None };
+        write.reads = WriteReads::new(reads, AfterWrite::Forget);
+        write.waits_if_reserved = false;
+        if !is_keyed {
+            write.wait = Duration::ZERO;
+        }
+        Ok(write)
     }
 }
 

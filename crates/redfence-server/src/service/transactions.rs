@@ -8,7 +8,10 @@ use super::Service;
 use super::content::{Condition, Content};
 use super::digest::digest_of;
 use super::keys::checked_client_key;
-use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
+use super::puts::Part;
+use super::reads::{ClaimMemory, Reads};
+use super::write::{Transaction, Write};
+use super::write_reads::{AfterWrite, WriteReads};
 
 /// The keys are limited because the store's transaction can block other writers.
 const MAX_KEYS: usize = 1000;
@@ -31,11 +34,12 @@ impl Service {
     /// The caller checks the right to write each key. `attempt` is no part of the request's digest.
     pub(crate) fn transaction<'a>(
         &'a self,
-        store: &'a dyn Store,
+        claimed: Option<&'a ClaimMemory>,
         changes: &BTreeMap<&'a str, KeyChange<'a>>,
         idempotency_key: &[u8],
         attempt: &[u8],
     ) -> Result<Write<'a, SeveralValues<'a>>, StoreError> {
+        let store = &**claimed.map_or(&self.memory, |claimed| &claimed.memory).store();
         let first_key = match changes.keys().next() {
             Some(&key) if changes.len() <= MAX_KEYS => key,
             _ => {
@@ -55,26 +59,17 @@ impl Service {
             let condition = Condition::Version(expected);
             request.extend(expected.to_be_bytes());
             request.extend(digest_of(&content.map(|content| content.request(condition)).unwrap_or_default()));
-            parts.push(Part {
-                put: content
-                    .map_or(Put::check(key).expecting(expected), |content| content.put(key, condition)),
-                read_version: None,
-                if_absent: false,
-                wants_embeddings: true,
-                may_read: false,
+            parts.push(match content {
+                Some(content) => Part::new(key, content, condition),
+                None => Part::check(key, expected),
             });
         }
         let idempotency = Idempotency::new(idempotency_key, request).for_keys(changes.keys().copied());
-        Ok(Write {
-            service: self,
-            store,
-            transaction: SeveralValues { store, first_key, idempotency: idempotency.attempt(attempt) },
-            parts,
-            computed: None,
-            wait: MAX_RESERVATION_WAIT,
-            waits_if_reserved: true,
-            turn: None,
-        })
+        let transaction = SeveralValues { store, first_key, idempotency: idempotency.attempt(attempt) };
+        let mut write = Write::new(self, store, transaction, parts);
+        let reads = Reads { claim: claimed.map(|claimed| claimed.reads.clone()), lock: None };
+        write.reads = WriteReads::new(reads, AfterWrite::Advance);
+        Ok(write)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The version that a read has found.
+//! What a read has found.
 
 use redfence::memory::{Read, Store, StoreError};
 
@@ -7,6 +7,14 @@ pub(crate) fn version_of<T>(read: &Read<T>) -> Option<u64> {
     match read {
         Read::Value { version, .. } | Read::Missing { version } => Some(*version),
         Read::Fenced { .. } => None,
+    }
+}
+
+/// Reports a missing reply as an outage, for a request that cannot have changed a value.
+pub(crate) fn without_effect(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
+        error => error,
     }
 }
 

@@ -7,26 +7,24 @@ use std::time::Duration;
 
 use redfence::FencingToken;
 use redfence::memory::recipes::has_only_expired;
-use redfence::memory::{
-    Action, EmbeddingSource, Embeddings, Fence, KeyedWrite, Put, Read, SourceState, Store, StoreError,
-};
+use redfence::memory::{Action, Fence, KeyedWrite, Put, Read, Store, StoreError};
 use redfence_proto::memory::priority::outlasts_write;
 
 use super::Service;
-use super::embeddings::{Computed, WRITE_TIMEOUT};
+use super::embeddings::Computed;
 use super::priorities::Priorities;
+use super::puts::{OptionalEmbeddings, Part, Puts};
+use super::reads::LockReads;
 use super::turns::Caller;
 use super::versions::has_changed;
 use super::write_count;
 use super::write_log::{self, Author};
+use super::write_reads::{AfterWrite, WriteReads};
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
 pub(crate) const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
-
-/// Keeps `redfence memory embed` from sending a value that was written with an empty list of embeddings.
-static OPTED_OUT: EmbeddingSource = EmbeddingSource::empty(SourceState::OptedOut);
 
 /// How the values of a request reach the store, together with its receipt.
 pub(crate) trait Transaction: Sync {
@@ -57,28 +55,14 @@ pub(crate) trait Transaction: Sync {
     }
 }
 
-/// One value of a write, whose key the client may write.
-pub(super) struct Part<'a> {
-    /// Without the fence.
-    pub(super) put: Put<'a>,
-    /// The version that the client has read, for a put that expects none. It is no part of the request's digest, so it
-    /// can differ between attempts. It does not yield, and does not keep the value's embeddings and expiry.
-    pub(super) read_version: Option<u64>,
-    /// Whether any version without a value satisfies the condition.
-    pub(super) if_absent: bool,
-    /// Whether the client has left the embeddings to the server.
-    pub(super) wants_embeddings: bool,
-    /// Whether a conflict includes the current value.
-    pub(super) may_read: bool,
-}
-
 /// A client's request.
 pub(crate) struct Write<'a, T> {
     pub(super) service: &'a Service,
     /// Where the current value is read after a refusal.
-    pub(super) store: &'a dyn Store,
-    pub(super) transaction: T,
-    pub(super) parts: Vec<Part<'a>>,
+    store: &'a dyn Store,
+    transaction: T,
+    parts: Vec<Part<'a>>,
+    pub(super) reads: WriteReads,
     /// The embeddings of the first value, if the handler has computed them.
     pub(crate) computed: Option<Computed>,
     /// How long to wait for a reserved key or another update's priority, up to [`MAX_RESERVATION_WAIT`].
@@ -122,6 +106,25 @@ pub(crate) enum WriteOutcome<'a> {
 }
 
 impl<'a, T: Transaction> Write<'a, T> {
+    pub(super) fn new(
+        service: &'a Service,
+        store: &'a dyn Store,
+        transaction: T,
+        parts: Vec<Part<'a>>,
+    ) -> Self {
+        Self {
+            service,
+            store,
+            transaction,
+            parts,
+            reads: WriteReads::default(),
+            computed: None,
+            wait: MAX_RESERVATION_WAIT,
+            waits_if_reserved: true,
+            turn: None,
+        }
+    }
+
     /// `None` if another update still has priority. That is no refusal: the client must resend the request.
     pub(crate) async fn commit_in_turn(
         &self,
@@ -152,38 +155,26 @@ impl<'a, T: Transaction> Write<'a, T> {
         fence: Option<&Fence>,
         after_wait: AfterWait,
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
-        let optional = Box::pin(self.optional_embeddings()).await?;
-        let (mut puts, mut metadata) = self.puts(fence, &optional);
+        let optional = OptionalEmbeddings::new(self.parts.len());
+        let mut puts = Box::pin(self.puts(fence, &optional)).await?;
+        let keys: Vec<_> = self.parts.iter().map(|part| part.put.key).collect();
         let clock = &self.service.clock;
         let started = clock.now();
         let max_wait = self.wait.min(MAX_RESERVATION_WAIT);
         let back_off =
             |waited: Duration| clock.sleep(waited.clamp(FIRST_PAUSE, MAX_PAUSE).min(max_wait - waited));
-        let mut priorities = Priorities::of(self.store, &puts, |put| match after_wait {
+        let mut priorities = Priorities::of(self.store, &puts.values, |put| match after_wait {
             AfterWait::IsRefused => fence.is_none() && put.expected.is_some(),
             AfterWait::Overtakes | AfterWait::IsResent => put.yields && !max_wait.is_zero(),
         });
         let (index, written) = loop {
-            let others: Vec<_> = metadata.iter().copied().chain(priorities.puts()).collect();
-            let (index, written) = match self.transaction.commit(&puts, &others).await {
-                // Only a store without sources gives computed embeddings a dimension.
-                Err(error)
-                    if self.computed.is_none() && !metadata.is_empty() && rejects_embeddings::<T>(&error) =>
-                {
-                    optional.iter().for_each(|(index, _)| puts[*index].embeddings = Embeddings::Set(&[]));
-                    metadata.clear();
-                    continue;
-                }
-                Err(error) if T::is_lost(&error) && !self.parts.is_empty() => {
-                    write_count::count(write_count::LOST);
-                    return Err(error);
-                }
-                other => other?,
-            };
+            self.service.guard_queues.give_way(&keys).await;
+            let checks: Vec<_> = priorities.puts().collect();
+            let (index, written) = self.send(&mut puts, &checks).await?;
             let waited = clock.now().since(started);
             // The checks of priorities come last in the commit, after the puts and their metadata.
             if !priorities.is_empty()
-                && let Some(check) = index.checked_sub(puts.len() + metadata.len())
+                && let Some(check) = index.checked_sub(puts.values.len() + puts.metadata.len())
             {
                 let turn = self.turn.map(|caller| caller.name);
                 let store = &**self.service.memory.store();
@@ -195,7 +186,7 @@ impl<'a, T: Transaction> Write<'a, T> {
                     break (blocked, self.transaction.cancel().await?.unwrap_or(KeyedWrite::Reserved));
                 }
                 // A priority does not delay the news of a conflict.
-                if waited >= max_wait || self.is_outdated(&puts[blocked]).await {
+                if waited >= max_wait || self.is_outdated(&puts.values[blocked]).await {
                     priorities.overtake();
                 } else {
                     back_off(waited).await;
@@ -205,27 +196,26 @@ impl<'a, T: Transaction> Write<'a, T> {
             match written {
                 // The value is absent, but a removed key keeps its version. Retry with that version.
                 KeyedWrite::Conflict { version, value: None } if self.parts[index].if_absent => {
-                    puts[index].expected = Some(version);
+                    puts.values[index].expected = Some(version);
                 }
                 // An expiry is no change by another writer.
                 KeyedWrite::Conflict { version, value: None }
                     if has_only_expired(
                         self.store,
-                        puts[index].key,
-                        self.parts[index].read_version,
+                        keys[index],
+                        self.read_version(index).await?,
                         version,
                     )
                     .await? =>
                 {
-                    puts[index].expected = Some(version);
+                    Box::pin(puts.follow_expiry(index, version)).await?;
                 }
                 KeyedWrite::Reserved if self.waits_if_reserved && waited < max_wait => back_off(waited).await,
-                _ if self.is_final(index, &written) => break (index, written),
-                _ => break (index, self.transaction.cancel().await?.unwrap_or(written)),
+                _ => break (index, self.make_final(written, self.fixed_version(index)).await?),
             }
         };
         if let (KeyedWrite::Applied { .. }, Some(fence)) = (&written, fence) {
-            for put in &puts {
+            for put in &puts.values {
                 match put.action {
                     // The store ends the reservation only of a key that is written.
                     Action::Check => self.service.reservations.give_up(put.key, fence).await,
@@ -233,17 +223,89 @@ impl<'a, T: Transaction> Write<'a, T> {
                 }
             }
         }
-        if let KeyedWrite::Applied { version } = written {
-            write_log::applied(author, &puts, T::REPORTS_VERSION.then_some(version));
-        }
         let is_applied = matches!(written, KeyedWrite::Applied { .. });
-        if optional.iter().any(|(_, computed)| computed.is_postponed()) {
-            self.service.embeddings.request_repair();
-        }
         let runs_again =
             matches!(written, KeyedWrite::Conflict { .. } | KeyedWrite::Reserved | KeyedWrite::Cancelled);
         let keeps_priority = self.turn.is_some_and(|caller| outlasts_write(caller.renews, runs_again));
         self.end_turns(|value| keeps_priority || (is_applied && priorities.covers(value))).await;
+        self.finish(author, &puts, index, written).await.map(Some)
+    }
+
+    /// The values with their read versions and embeddings.
+    pub(super) async fn puts<'p>(
+        &'p self,
+        fence: Option<&'p Fence>,
+        optional: &'p OptionalEmbeddings,
+    ) -> Result<Puts<'p>, StoreError> {
+        let mut values = Vec::new();
+        for (index, part) in self.parts.iter().enumerate() {
+            values.push(part.put_under(fence, self.read_version(index).await?));
+        }
+        let mut puts = Puts::new(self.service, values, optional);
+        if let Some(computed) = &self.computed {
+            puts.add_embeddings(0, computed);
+            return Ok(puts);
+        }
+        for (index, part) in self.parts.iter().enumerate() {
+            if part.wants_embeddings {
+                puts.add_optional_embeddings(index).await?;
+            }
+        }
+        Ok(puts)
+    }
+
+    /// Sends one commit, with `checks` after the puts. Returns as [`Transaction::commit`].
+    pub(super) async fn send(
+        &self,
+        puts: &mut Puts<'_>,
+        checks: &[Put<'_>],
+    ) -> Result<(usize, KeyedWrite), T::Error> {
+        loop {
+            let others = [&puts.metadata[..], checks].concat();
+            match self.transaction.commit(&puts.values, &others).await {
+                // Only a store without sources gives computed embeddings a dimension.
+                Err(error)
+                    if self.computed.is_none()
+                        && !puts.metadata.is_empty()
+                        && rejects_embeddings::<T>(&error) =>
+                {
+                    puts.remove_optional_embeddings();
+                }
+                Err(error) if T::is_lost(&error) && !self.parts.is_empty() => {
+                    write_count::count(write_count::LOST);
+                    return Err(error);
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// An answer that holds for every copy of the request, each of which expects the version `fixed`, if there is one.
+    pub(super) async fn make_final(
+        &self,
+        written: KeyedWrite,
+        fixed: Option<u64>,
+    ) -> Result<KeyedWrite, T::Error> {
+        if written.is_final(fixed) {
+            return Ok(written);
+        }
+        Ok(self.transaction.cancel().await?.unwrap_or(written))
+    }
+
+    /// Logs and counts the final answer to a commit of `puts`.
+    pub(super) async fn finish(
+        &self,
+        author: Author<'_>,
+        puts: &Puts<'_>,
+        index: usize,
+        written: KeyedWrite,
+    ) -> Result<WriteOutcome<'a>, T::Error> {
+        if let KeyedWrite::Applied { version } = written {
+            write_log::applied(author, &puts.values, T::REPORTS_VERSION.then_some(version));
+        }
+        if puts.needs_repair() {
+            self.service.embeddings.request_repair();
+        }
         let outcome = self.outcome(index, written).await?;
         match outcome {
             WriteOutcome::Applied { .. } => write_count::count(write_count::APPLIED),
@@ -251,7 +313,7 @@ impl<'a, T: Transaction> Write<'a, T> {
             WriteOutcome::Fenced { .. } => write_count::count(write_count::FENCED),
             WriteOutcome::Reused => {}
         }
-        Ok(Some(outcome))
+        Ok(outcome)
     }
 
     async fn is_outdated(&self, put: &Put<'_>) -> bool {
@@ -273,9 +335,24 @@ impl<'a, T: Transaction> Write<'a, T> {
         self.service.turns.give_up_all(&given_up, name).await;
     }
 
-    /// Gives each value the version that the client has read.
-    pub(crate) fn set_read_version(&mut self, version: Option<u64>) {
-        self.parts.iter_mut().for_each(|part| part.read_version = version);
+    /// The version that a value without a condition states, unless its key is unread.
+    pub(crate) async fn read_version(&self, index: usize) -> Result<Option<u64>, StoreError> {
+        self.reads.version(&self.parts, index).await
+    }
+
+    /// Makes a value state this version, instead of any that is recorded.
+    pub(crate) fn set_read_version(&mut self, index: usize, version: u64) {
+        self.parts[index].read_version = Some(version);
+    }
+
+    /// States the reads of an MCP lock, if there is one, before those of the claim.
+    pub(crate) fn set_lock_reads(&mut self, reads: Option<LockReads>) {
+        self.reads.reads.lock = reads;
+    }
+
+    /// Lets later results build on the value of this write, even if its key was not read.
+    pub(crate) fn count_as_read(&mut self) {
+        self.reads.after_write = AfterWrite::CountAsRead;
     }
 
     /// Stores another encoding of a value. The request's digest stays, so a repetition still matches it.
@@ -296,62 +373,29 @@ impl<'a, T: Transaction> Write<'a, T> {
         self.outcome(0, earlier).await.map(Some)
     }
 
-    /// The embeddings that the server adds if it can, each with the index of its value.
-    async fn optional_embeddings(&self) -> Result<Vec<(usize, Computed)>, StoreError> {
-        let Service { clock, embeddings, memory, .. } = self.service;
-        let started = clock.now();
-        let mut optional = Vec::new();
-        for (index, Part { put, wants_embeddings, .. }) in self.parts.iter().enumerate() {
-            let timeout = WRITE_TIMEOUT.saturating_sub(clock.now().since(started));
-            if let (Action::Set(value), None) = (put.action, &self.computed)
-                && *wants_embeddings
-            {
-                // Read without checking the claim, because a resent write that was already applied must be
-                // confirmed even after the claim has ended.
-                let keeps = put.embeddings == Embeddings::Keep;
-                let kept_version = if keeps { put.expected } else { None };
-                let computed = embeddings
-                    .optional_within(&**memory.store(), put.key, value, kept_version, timeout)
-                    .await?;
-                optional.extend(computed.map(|computed| (index, computed)));
-            }
-        }
-        Ok(optional)
+    /// The version that every copy of the request expects. A value that is present can be removed again, so that
+    /// condition has none. Nor is a read version fixed.
+    fn fixed_version(&self, index: usize) -> Option<u64> {
+        let part = self.parts.get(index)?;
+        if part.if_absent { None } else { part.put.expected }
     }
 
-    /// The puts of the values, and those that describe their embeddings.
-    fn puts<'p>(
-        &'p self,
-        fence: Option<&'p Fence>,
-        optional: &'p [(usize, Computed)],
-    ) -> (Vec<Put<'p>>, Vec<Put<'p>>) {
-        let mut puts: Vec<Put<'p>> = self.parts.iter().map(|part| part.put).collect();
-        for (put, part) in puts.iter_mut().zip(&self.parts) {
-            put.fence = fence;
-            put.yields = fence.is_none() && put.expected.is_some();
-            put.expected = put.expected.or(part.read_version);
-            if !part.wants_embeddings && put.embeddings == Embeddings::Set(&[]) {
-                put.source = Some(&OPTED_OUT);
+    /// If this fails, later writes are refused until the key is read again.
+    async fn note_in_reads(&self, index: usize, written: &KeyedWrite) {
+        let _ = match *written {
+            KeyedWrite::Applied { version } => {
+                self.reads.note_applied(&self.parts, T::REPORTS_VERSION.then_some(version)).await
             }
-        }
-        let required = self.computed.iter().map(|computed| (0, computed));
-        let mut metadata = Vec::new();
-        for (index, computed) in required.chain(optional.iter().map(|(index, computed)| (*index, computed))) {
-            let (put, other) = computed.add_to(puts[index], self.store);
-            puts[index] = put;
-            metadata.extend(other);
-        }
-        (puts, metadata)
-    }
-
-    fn is_final(&self, index: usize, written: &KeyedWrite) -> bool {
-        // A value that is present can be removed again, so that condition expects no fixed version. Nor is a read
-        // version fixed.
-        let part = self.parts.get(index).filter(|part| !part.if_absent);
-        written.is_final(part.and_then(|part| part.put.expected))
+            // A cancelled copy does not count, because the key may have been read since the refusal.
+            KeyedWrite::Conflict { .. } if index < self.parts.len() => {
+                self.reads.note_conflict(&self.parts, index).await
+            }
+            _ => Ok(()),
+        };
     }
 
     async fn outcome(&self, index: usize, written: KeyedWrite) -> Result<WriteOutcome<'a>, T::Error> {
+        Box::pin(self.note_in_reads(index, &written)).await;
         let part = self.parts.get(index);
         let key = part.map_or("", |part| part.put.key);
         let reserved = written == KeyedWrite::Reserved;

@@ -8,8 +8,11 @@ use redfence_proto::memory::priority::MAX_PERIOD;
 use super::Service;
 use super::content::{Condition, Content};
 use super::keys::checked_client_key;
+use super::puts::Part;
+use super::reads::{ClaimMemory, LockReads, Reads, Recording};
 use super::reservations::Renewer;
-use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
+use super::write::{Transaction, Write};
+use super::write_reads::{AfterWrite, WriteReads};
 
 /// A key that a client may write.
 pub(crate) struct Writer<'a> {
@@ -17,6 +20,7 @@ pub(crate) struct Writer<'a> {
     pub(super) memory: &'a SharedMemory,
     pub(super) key: &'a str,
     pub(super) may_read: bool,
+    pub(super) reads: Reads,
 }
 
 /// The transaction of a single value.
@@ -29,8 +33,18 @@ pub(crate) struct OneValue<'a> {
 impl<'a> Writer<'a> {
     /// Writes through the memory of a claim, if there is one. [`StoreError::StaleClaim`] is then a
     /// permanent refusal.
-    pub(crate) fn under_claim(self, claimed: Option<&'a SharedMemory>) -> Self {
-        Self { memory: claimed.unwrap_or(self.memory), ..self }
+    pub(crate) fn under_claim(mut self, claimed: Option<&'a ClaimMemory>) -> Self {
+        if let Some(claimed) = claimed {
+            self.memory = &claimed.memory;
+            self.reads.claim = Some(claimed.reads.clone());
+        }
+        self
+    }
+
+    /// Keeps the reads of an MCP lock, if there is one.
+    pub(crate) fn under_lock(mut self, reads: Option<LockReads>) -> Self {
+        self.reads.lock = reads;
+        self
     }
 
     /// Whether a conflict includes the current value.
@@ -48,10 +62,13 @@ impl<'a> Writer<'a> {
         content: Content<'a>,
     ) -> Result<Write<'a, OneValue<'a>>, StoreError> {
         let idempotency = Idempotency::new(idempotency_key, content.request(condition)).attempt(attempt);
-        self.write_once(idempotency, condition, content)
+        let mut write = self.write_once(idempotency, condition, content)?;
+        write.reads = WriteReads::new(self.reads.clone(), AfterWrite::Advance);
+        Ok(write)
     }
 
-    /// For a caller that computes the content again for each attempt at one request.
+    /// For a caller that computes the content again for each attempt at one request. The client has not seen that
+    /// content, so its reads are not advanced.
     pub(crate) fn write_once(
         &self,
         idempotency: Idempotency,
@@ -59,37 +76,28 @@ impl<'a> Writer<'a> {
         content: Content<'a>,
     ) -> Result<Write<'a, OneValue<'a>>, StoreError> {
         let key = checked_client_key(self.key)?;
-        let part = Part {
-            put: content.put(key, condition),
-            read_version: None,
-            if_absent: condition == Condition::Absent,
-            wants_embeddings: content.embeddings.is_none(),
-            may_read: self.may_read,
-        };
-        Ok(Write {
-            service: self.service,
-            store: self.store(),
-            transaction: OneValue { store: self.store(), key, idempotency },
-            parts: vec![part],
-            computed: None,
-            wait: MAX_RESERVATION_WAIT,
-            waits_if_reserved: true,
-            turn: None,
-        })
+        let mut part = Part::new(key, content, condition);
+        part.may_read = self.may_read;
+        let transaction = OneValue { store: self.store(), key, idempotency };
+        Ok(Write::new(self.service, self.store(), transaction, vec![part]))
     }
 
-    /// Reads the key, and reserves it until it is written, the lease is released or `lost`, or the server
-    /// stops. The caller checks the right to read.
+    /// Reads the key, and reserves it until it is written, the lease is released or `lost`, or the server stops. If
+    /// the client is the `renewer`, the reservation also ends unless it is [renewed](Self::renew). The caller checks
+    /// the right to read.
     pub(crate) async fn reserve(
         &self,
+        renewer: Renewer,
         options: Fetch<'_>,
+        recording: Recording,
         lost: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Read<Entry>, StoreError> {
-        self.reserve_renewed_by(Renewer::Server, options, lost).await
+        let read = self.fetch_reserving(renewer, options, lost).await?;
+        self.reads.note_read(self.key, &read, recording).await?;
+        Ok(read)
     }
 
-    /// As [`reserve`](Self::reserve). A client's reservation also ends unless it is [renewed](Self::renew).
-    pub(crate) async fn reserve_renewed_by(
+    async fn fetch_reserving(
         &self,
         renewer: Renewer,
         options: Fetch<'_>,

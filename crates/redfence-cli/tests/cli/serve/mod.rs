@@ -3,6 +3,7 @@
 mod access;
 mod entries;
 mod failures;
+mod guards;
 mod isolation;
 mod leases;
 mod limits;
@@ -15,6 +16,7 @@ mod portable;
 mod primitives;
 mod protected_writes;
 mod readers;
+mod reads;
 mod recipes;
 mod reload;
 mod reservations;

@@ -1,5 +1,6 @@
 //! Heartbeats and releases of leases that are claims.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::ReleaseOutcome;
@@ -10,7 +11,6 @@ use super::tasks::task_problem;
 use crate::serve::claim::ClaimId;
 use crate::serve::problem::Problem;
 use crate::serve::state::ServerState;
-use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 
 /// Makes the claim last for at least `ttl` from the start of this call.
@@ -30,10 +30,10 @@ pub(super) async fn extend(
 /// Gives the task back with a backoff, because clients release a claim when its work has failed.
 pub(super) async fn release(server: &ServerState, client: &Client, id: ClaimId) -> ReleaseOutcome {
     let Ok(queue) = server.queue(client, Right::Write, &id.queue) else { return ReleaseOutcome::NotHeld };
-    let memory = server.memory.clone();
+    let service = Arc::clone(&server.service);
     let give_back = async move {
         queue.back_off(&id.claim).await?;
-        ClaimReads::new(&memory, &id.queue, &id.claim).forget().await;
+        service.forget_claim(&id.queue, &id.claim).await;
         Ok(())
     };
     match run_on_workers(server, give_back).await {

@@ -3,6 +3,7 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
+use super::guards::{GUARD_HEADER, GUARD_VERSION_HEADER};
 use crate::serve::headers::single_header;
 use crate::serve::problem::Problem;
 use crate::service::content::Condition;
@@ -49,10 +50,16 @@ pub(super) fn respond(
 /// Refuses all conditional headers, for a route whose response has no version.
 pub(super) fn refuse_all(headers: &HeaderMap) -> Result<(), Problem> {
     refuse(headers, &[IF_MATCH, IF_NONE_MATCH])?;
+    refuse_all_but_versions(headers)
+}
+
+/// Refuses the conditions that a read of one value does not support.
+pub(super) fn refuse_all_but_versions(headers: &HeaderMap) -> Result<(), Problem> {
+    refuse(headers, &[GUARD_HEADER, GUARD_VERSION_HEADER])?;
     refuse_dates(headers)
 }
 
-pub(super) fn refuse_dates(headers: &HeaderMap) -> Result<(), Problem> {
+fn refuse_dates(headers: &HeaderMap) -> Result<(), Problem> {
     refuse(headers, &["If-Modified-Since", "If-Unmodified-Since", "If-Range"])
 }
 

@@ -107,7 +107,8 @@ pub(super) async fn read(
     conditions::respond(&headers, entry.version, Json(Record::from(entry)))
 }
 
-/// A value to write. Omitted fields are kept if the request has `If-Match`, and cleared otherwise.
+/// A value to write. Omitted fields are kept with `If-Match`, with `Redfence-Read-Version` or after a read under the
+/// same claim, and cleared otherwise.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewEntry {
@@ -151,6 +152,8 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the client has read. It overrides what is recorded for the lease, so send it after a read under that lease got no reply"),
+        ("redfence-guard" = Option<String>, Header, description = "For a key that was not read: the `lease_id`s of up to 64 locks, separated by commas. The write replaces only a version that existed while they were held. Send it without `If-Match`, `If-None-Match`, `Redfence-Read-Version` and a lock in `Redfence-Lease`"),
+        ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(

@@ -13,19 +13,21 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::conditions::{self, etag};
+use super::guards::Guards;
 use super::schemas::RawValue;
-use super::writes::{IDEMPOTENCY_KEY, Submitted, attempt_of, conclusive, fenced, submit};
+use super::writes::{IDEMPOTENCY_KEY, Submitted, attempt_of, conclusive, fenced, submit, submit_guarded};
 use crate::serve::blob::Blob;
 use crate::serve::buffers::MAX_UNCOUNTED_BYTES;
 use crate::serve::headers::{number_header, requested_wait, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
-use crate::serve::state::{LEASE_HEADER, ServerState, StateExtractor};
+use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState, StateExtractor};
 use crate::serve::turn::{client_renews, turn_name};
 use crate::service::client::Client;
 use crate::service::content::{Condition, Content};
 use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
+use crate::service::reads::Recording;
 use crate::service::reservations::Renewer;
 use crate::service::versions::version_of;
 use crate::service::write::WriteOutcome;
@@ -93,7 +95,8 @@ pub(super) async fn read(
 /// for the key, and without `If-Match` also if another writer has changed the value since the lease read it.
 /// Under a claim, that is a `conflict`.
 /// `Idempotency-Key` makes it safe to retry after `unknown` or a connection failure.
-/// Embeddings and expiry are kept with `If-Match`, and cleared without it.
+/// Embeddings and expiry are kept with `If-Match`, with `Redfence-Read-Version` or after a read under the same
+/// claim, and cleared otherwise.
 #[utoipa::path(put, path = "/v1/memory/{key}", tag = "memory", operation_id = "write_memory",
     request_body(content = inline(RawValue), content_type = "application/octet-stream"),
     params(
@@ -103,6 +106,8 @@ pub(super) async fn read(
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the client has read. It overrides what is recorded for the lease, so send it after a read under that lease got no reply"),
+        ("redfence-guard" = Option<String>, Header, description = "For a key that was not read: the `lease_id`s of up to 64 locks, separated by commas. The write replaces only a version that existed while they were held. Send it without `If-Match`, `If-None-Match`, `Redfence-Read-Version` and a lock in `Redfence-Lease`"),
+        ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
@@ -130,6 +135,8 @@ pub(super) async fn write(
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the client has read. It overrides what is recorded for the lease, so send it after a read under that lease got no reply"),
+        ("redfence-guard" = Option<String>, Header, description = "For a key that was not read: the `lease_id`s of up to 64 locks, separated by commas. The write replaces only a version that existed while they were held. Send it without `If-Match`, `If-None-Match`, `Redfence-Read-Version` and a lock in `Redfence-Lease`"),
+        ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
@@ -157,35 +164,34 @@ pub(super) async fn fetch(
 ) -> Result<Entry, Problem> {
     let reader = server.reader(client, key)?;
     let claimed = server.claim_memory(client, headers)?;
-    conditions::refuse_dates(headers)?;
+    conditions::refuse_all_but_versions(headers)?;
     let reader = reader.under_claim(claimed.as_ref());
     let lease = server.named_lease(client, headers).await?;
     if let Some(barrier) = lease.as_ref().and_then(ClientLease::barrier) {
         // Record the barrier, so that the store rejects earlier writers. If the store rejects this read, it
         // has seen a larger token, which has the same effect.
-        let _ = reader.read(Fetch::default().under(barrier)).await.map_err(|error| store_problem(&error))?;
+        let read = reader.read(Fetch::default().under(barrier), Recording::Never).await;
+        read.map_err(|error| store_problem(&error))?;
     }
     let fence = lease.and_then(|lease| lease.fence());
     let mut options = Fetch::default();
     options.fence = fence.as_ref();
     options.embeddings = embeddings;
+    let turn = turn_name(headers)?;
+    let recording = if turn.is_some() { Recording::Never } else { Recording::Always };
     let read = match single_header(headers, RESERVE_HEADER)? {
-        None | Some(b"false") => reader.read(options).await,
+        None | Some(b"false") => reader.read(options, recording).await,
         Some(b"true") if headers.contains_key(LEASE_HEADER) => {
             let lost = Box::pin(lease_lost(Arc::clone(server), client.clone(), headers.clone()));
             let renewer = if client_renews(headers)? { Renewer::Client } else { Renewer::Server };
             let writer = server.writer(client, key)?.under_claim(claimed.as_ref());
-            writer.reserve_renewed_by(renewer, options, lost).await
+            writer.reserve(renewer, options, recording, lost).await
         }
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
     let read = read.map_err(|error| store_problem(&error))?;
-    if let Some(version) = version_of(&read) {
-        if let Some(caller) = turn_name(headers)? {
-            server.turns.note_version(key, caller.name, version);
-        } else if let Some(claim_reads) = server.claim_reads(headers)? {
-            claim_reads.note_read(key, version, true).await.map_err(|error| read_problem(&error))?;
-        }
+    if let Some((caller, version)) = turn.zip(version_of(&read)) {
+        server.turns.note_version(key, caller.name, version);
     }
     match read {
         Read::Value { value, .. } => Ok(value),
@@ -224,24 +230,29 @@ pub(super) async fn write_value(
     if stated.is_some() && condition != Condition::Always {
         return Err(Problem::invalid("Redfence-Read-Version: send it without If-Match and If-None-Match"));
     }
-    let attempt = attempt_of(headers, stated)?;
+    let mut attempt = attempt_of(headers, stated)?;
+    let guards = Guards::parse(headers)?;
+    if let Some(guards) = &guards {
+        if condition != Condition::Always || stated.is_some() || LeaseHeader::parse(headers)?.lock.is_some() {
+            return Err(Problem::invalid(
+                "Redfence-Guard, Redfence-Guard-Version: send them without If-Match, If-None-Match, \
+                 Redfence-Read-Version and a lock's lease in Redfence-Lease",
+            ));
+        }
+        attempt.extend(guards.attempt());
+    }
     let write = writer.write(&operation_id, &attempt, condition, content);
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
     write.turn = turn_name(headers)?;
-    let claim_reads = server.claim_reads(headers)?;
-    let recorded = match &claim_reads {
-        Some(claim_reads) => claim_reads.version(key).await.map_err(|error| read_problem(&error))?,
-        None => None,
-    };
-    let read_version = if condition == Condition::Always { stated.or(recorded) } else { None };
-    write.set_read_version(read_version);
-    let submitted = submit(server, client, headers, &write).await;
-    if let Ok(Submitted::Answered(WriteOutcome::Applied { version })) = submitted
-        && let Some((claim_reads, recorded)) = claim_reads.zip(recorded)
-    {
-        claim_reads.note_write(key, recorded, read_version, version).await;
+    if let Some(version) = stated {
+        write.set_read_version(0, version);
     }
+    let submitted = match &guards {
+        // Boxed to keep the future of every other write small.
+        Some(guards) => Box::pin(submit_guarded(server, client, headers, &write, guards)).await,
+        None => submit(server, client, headers, &write).await,
+    };
     let response = match submitted {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),
@@ -314,14 +325,6 @@ pub(super) fn store_problem(error: &StoreError) -> Problem {
         _ => (StatusCode::BAD_GATEWAY, "store"),
     };
     Problem::new(status, code, describe_and_log(error))
-}
-
-/// Maps an error at the records of a claim's reads. The client's own request has then changed nothing.
-pub(super) fn read_problem(error: &StoreError) -> Problem {
-    if matches!(error, StoreError::Unknown { .. }) {
-        return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", describe_and_log(error));
-    }
-    store_problem(error)
 }
 
 /// Maps the error of a budget or task update to a response.

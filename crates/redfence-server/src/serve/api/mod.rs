@@ -8,6 +8,7 @@ mod conditions;
 mod durations;
 mod entries;
 mod events;
+mod guards;
 mod health;
 mod leaders;
 mod leases;

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::conditions;
-use super::memory::{READ_VERSION_HEADER, idempotency_key, read_problem};
+use super::memory::{READ_VERSION_HEADER, idempotency_key};
 use super::tasks::{claim_of, task_problem};
 use super::writes::{Submitted, attempt_of, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
@@ -17,7 +17,6 @@ use crate::serve::headers::requested_wait;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LeaseHeader, StateExtractor};
 use crate::serve::turn::turn_name;
-use crate::service::claim_reads::ClaimReads;
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
 use crate::service::write::WriteOutcome;
@@ -89,25 +88,14 @@ pub(super) async fn complete(
         allowed.push(TaskResult { read_version, ..result });
     }
     let attempt = attempt_of(&headers, allowed.iter().filter_map(|result| result.read_version))?;
-    let claim_reads = ClaimReads::new(&server.memory, &name, &claim);
-    let recorded = claim_reads.versions().await.map_err(|error| read_problem(&error))?;
-    for result in &mut allowed {
-        if result.expected.is_none() && result.read_version.is_none() {
-            result.read_version = recorded.get(&result.key).copied();
-        }
-    }
     let is_keyed = idempotency_key(&headers)?.is_some();
-    let mut write = server.completion(&queue, &claim, &allowed, &attempt, is_keyed).map_err(task_problem)?;
+    let write = server.completion((&name, &queue), &claim, &allowed, &attempt, is_keyed);
+    let mut write = write.map_err(task_problem)?;
     write.turn = turn_name(&headers)?;
     write.waits_if_reserved = write.turn.is_some();
     write.wait = requested_wait(&headers)?.map_or(write.wait, |requested| requested.min(write.wait));
     let response = match submit(&server, &client, &headers, &write).await.map_err(task_problem)? {
-        Submitted::Answered(WriteOutcome::Applied { .. }) => {
-            if !recorded.is_empty() {
-                claim_reads.forget().await;
-            }
-            StatusCode::NO_CONTENT.into_response()
-        }
+        Submitted::Answered(WriteOutcome::Applied { .. }) => StatusCode::NO_CONTENT.into_response(),
         Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. }) => {
             conflict(key, version, reserved).into_response()
         }

@@ -58,7 +58,11 @@ struct Item {
 }
 
 /// Lists values, optionally filtered by prefix and text.
-#[utoipa::path(get, path = "/v1/memory", tag = "memory", operation_id = "search_memory", params(Search),
+#[utoipa::path(get, path = "/v1/memory", tag = "memory", operation_id = "search_memory",
+    params(
+        Search,
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a claim, for which the versions of the returned items are recorded. A lock's is ignored"),
+    ),
     responses((status = 200, description = "One page", body = Found)))]
 pub(super) async fn list(
     State(server): StateExtractor,
@@ -66,7 +70,8 @@ pub(super) async fn list(
     Query(search): Query<Search>,
     headers: HeaderMap,
 ) -> Result<Json<Found>, Problem> {
-    let reader = server.reader(&client, &search.prefix)?;
+    let claimed = server.claim_memory(&client, &headers)?;
+    let reader = server.reader(&client, &search.prefix)?.under_claim(claimed.as_ref());
     check_request(&headers, search.limit, MAX_SCANNED_KEYS)?;
     let (hits, next) = reader
         .search(&search.text, search.after.as_deref(), search.limit)
@@ -167,6 +172,7 @@ pub(super) struct Matches {
 
 /// Searches by embedding, JSON filter and text.
 #[utoipa::path(post, path = "/v1/search", tag = "memory", operation_id = "search_entries", request_body = Criteria,
+    params(("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a claim, for which the versions of the returned items are recorded. A lock's is ignored")),
     responses(
     (status = 200, description = "One page", body = Matches),
     (status = 501, description = "`unsupported`: no vector search, or no embeddings service", body = ProblemDocument, content_type = "application/problem+json"),
@@ -177,7 +183,8 @@ pub(super) async fn search(
     headers: HeaderMap,
     Json(criteria): Json<Criteria>,
 ) -> Result<Json<Matches>, Problem> {
-    let reader = server.reader(&client, &criteria.prefix)?;
+    let claimed = server.claim_memory(&client, &headers)?;
+    let reader = server.reader(&client, &criteria.prefix)?.under_claim(claimed.as_ref());
     let mut query = memory::Query::prefix("").limit(criteria.limit.unwrap_or_else(default_limit));
     check_request(&headers, query.limit, MAX_SCANNED_KEYS)?;
     if let Some(filter) = &criteria.filter {
@@ -213,6 +220,8 @@ pub(super) async fn search(
     };
     let (page, unembedded) = found.map_err(|error| store_problem(&error))?;
     if criteria.refresh_ttl {
+        // As for a single entry, this does not depend on the claim.
+        let reader = server.reader(&client, &criteria.prefix)?;
         reader.refresh(&page.entries).await.map_err(|error| store_problem(&error))?;
     }
     let next = if page.more && by_key { page.entries.last().map(|entry| entry.key.clone()) } else { None };

@@ -18,7 +18,6 @@ use crate::serve::blob::Blob;
 use crate::serve::claim::ClaimId;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::StateExtractor;
-use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 
 /// A task to add.
@@ -360,7 +359,7 @@ pub(super) async fn complete(
     let queue = server.queue_for_call(&client, &name, call.key())?;
     let claim = claim_of(task, number);
     queue.complete(&claim).await.map_err(task_problem)?;
-    ClaimReads::new(&server.memory, &name, &claim).forget().await;
+    server.forget_claim(&name, &claim).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -414,7 +413,7 @@ pub(super) async fn give_back(
         (None, false) => queue.give_back_after(&claim, delay).await,
     };
     given.map_err(task_problem)?;
-    ClaimReads::new(&server.memory, &name, &claim).forget().await;
+    server.forget_claim(&name, &claim).await;
     Ok(StatusCode::NO_CONTENT)
 }
 

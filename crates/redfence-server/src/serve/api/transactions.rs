@@ -18,7 +18,6 @@ use crate::serve::headers::{requested_wait, single_header};
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, StateExtractor};
 use crate::serve::turn::turn_name;
-use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 use crate::service::content::Content;
 use crate::service::keys::new_idempotency_key;
@@ -83,19 +82,16 @@ pub(super) async fn commit(
     }
     let changes = changes(&expected, &values)?;
     let claimed = server.claim_memory(&client, &headers)?;
-    let store = &**claimed.as_ref().unwrap_or(&server.memory).store();
     let name = idempotency_key(&headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
     let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
-    let write = server.transaction(store, &changes, &name, &[&attempt.to_be_bytes(), lease].concat());
+    let write =
+        server.transaction(claimed.as_ref(), &changes, &name, &[&attempt.to_be_bytes(), lease].concat());
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(&headers)?.unwrap_or(write.wait);
     write.turn = turn_name(&headers)?;
     let refusal = match submit(&server, &client, &headers, &write).await {
         Ok(Submitted::Answered(WriteOutcome::Applied { .. })) => {
             let versions = values.iter().map(|(key, _)| (key.clone(), expected[key] + 1)).collect();
-            if let Some(claim_reads) = server.claim_reads(&headers)? {
-                advance_reads(&claim_reads, &versions).await;
-            }
             return Ok(conclusive(&server, Json(StoredVersions { versions }).into_response()));
         }
         Ok(Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. })) => {
@@ -117,15 +113,6 @@ pub(super) async fn commit(
         Err(error) => return Err(store_problem(&error)),
     };
     Ok(conclusive(&server, refusal.into_response()))
-}
-
-/// Lets the claim's later writes build on these new versions. If this fails, they are refused until it reads again.
-async fn advance_reads(claim_reads: &ClaimReads<'_>, created: &BTreeMap<String, u64>) {
-    for (key, &version) in created {
-        if let Ok(Some(read)) = claim_reads.version(key).await {
-            claim_reads.note_write(key, read, None, version).await;
-        }
-    }
 }
 
 fn changes<'a>(

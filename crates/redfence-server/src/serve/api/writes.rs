@@ -1,21 +1,26 @@
 //! What the routes that write values share: the lease of a write, and the answer to a rejected token.
 
+use std::borrow::Cow;
+
 use axum::http::header::USER_AGENT;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use redfence::FencingToken;
-use redfence::memory::Idempotency;
+use redfence::memory::{Idempotency, StoreError};
 
 use super::durations::millis;
+use super::guards::Guards;
 use crate::serve::headers::single_header;
 use crate::serve::lease::Lookup;
 use crate::serve::problem::Problem;
 use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState};
 use crate::service::client::Client;
+use crate::service::guarded_write::GuardedOutcome;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
 use crate::service::write_count;
 use crate::service::write_log::Author;
+use crate::service::writer::OneValue;
 
 /// The header that identifies a write, so that a resent one is applied once.
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -61,28 +66,58 @@ pub(super) async fn submit<'a, T: Transaction>(
     headers: &HeaderMap,
     write: &Write<'a, T>,
 ) -> Result<Submitted<'a>, T::Error> {
+    let fence = match server.fence(client, headers).await {
+        Ok(fence) => fence,
+        Err(refusal) => return without_lease(headers, write, refusal).await,
+    };
+    let author = Author { client, agent: &agent_of(headers) };
+    let Some(outcome) = write.commit_in_turn(author, fence.as_ref()).await? else {
+        let detail = "another update has priority: send this request again, with the same Idempotency-Key";
+        return Ok(Submitted::Inconclusive(Problem::new(StatusCode::CONFLICT, "contended", detail)));
+    };
+    Ok(Submitted::Answered(outcome))
+}
+
+/// Commits the write of an unread key under its guards.
+pub(super) async fn submit_guarded<'a>(
+    server: &ServerState,
+    client: &Client,
+    headers: &HeaderMap,
+    write: &Write<'a, OneValue<'a>>,
+    guards: &Guards<'_>,
+) -> Result<Submitted<'a>, StoreError> {
+    let author = Author { client, agent: &agent_of(headers) };
+    match write.commit_guarded(author, guards.checked_version, || guards.check(server, client)).await? {
+        GuardedOutcome::Answered(outcome) => Ok(Submitted::Answered(outcome)),
+        GuardedOutcome::Unconfirmed(refusal) => without_lease(headers, write, refusal).await,
+        GuardedOutcome::Overtaken => {
+            let detail = "other writers keep changing this key: send this request again, with the same Idempotency-Key";
+            Ok(Submitted::Inconclusive(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)))
+        }
+    }
+}
+
+fn agent_of(headers: &HeaderMap) -> Cow<'_, str> {
+    headers.get(USER_AGENT).map(|name| String::from_utf8_lossy(name.as_bytes())).unwrap_or_default()
+}
+
+/// Answers a write whose lease could not be confirmed.
+async fn without_lease<'a, T: Transaction>(
+    headers: &HeaderMap,
+    write: &Write<'a, T>,
+    refusal: Problem,
+) -> Result<Submitted<'a>, T::Error> {
     let is_keyed = headers.contains_key(IDEMPOTENCY_KEY);
-    let agent =
-        headers.get(USER_AGENT).map(|name| String::from_utf8_lossy(name.as_bytes())).unwrap_or_default();
-    let author = Author { client, agent: &agent };
-    let submitted = match server.fence(client, headers).await {
-        Ok(fence) => match write.commit_in_turn(author, fence.as_ref()).await? {
-            Some(outcome) => Submitted::Answered(outcome),
-            None => {
-                let detail =
-                    "another update has priority: send this request again, with the same Idempotency-Key";
-                Submitted::Inconclusive(Problem::new(StatusCode::CONFLICT, "contended", detail))
-            }
-        },
+    let submitted = match refusal {
         // An earlier send may have been applied while the lease was held, or may still be in flight.
-        Err(lost) if lost.is_lost() && is_keyed => {
+        lost if lost.is_lost() && is_keyed => {
             write.cancel().await?.map_or(Submitted::Lost(lost), Submitted::Answered)
         }
         // The lease may still be held, so an earlier send is only looked up, and not cancelled.
-        Err(refusal) if refusal.is_other_server() && is_keyed => {
+        refusal if refusal.is_other_server() && is_keyed => {
             write.recall().await.ok().flatten().map_or(Submitted::Inconclusive(refusal), Submitted::Answered)
         }
-        Err(refusal) => Submitted::Inconclusive(refusal),
+        refusal => Submitted::Inconclusive(refusal),
     };
     if matches!(&submitted, Submitted::Lost(refusal) | Submitted::Inconclusive(refusal) if refusal.is_lost())
     {

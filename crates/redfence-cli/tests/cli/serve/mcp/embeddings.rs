@@ -8,6 +8,7 @@ use std::time::Duration;
 use redfence::lock::clock::{Clock, SystemClock};
 use serde_json::{Value, json};
 
+use super::super::reads::attributes;
 use super::{Daemon, PLANNER, Session};
 
 /// A little less than a piece has by default.
@@ -74,6 +75,17 @@ fn a_long_value_is_embedded_in_pieces_and_found_by_its_end() {
 
     assert_eq!(write(&session, "e", &("word ".repeat(900) + "poison"))["code"], "embeddings");
     daemon.read("e", &[]).expect_problem(404, "missing");
+}
+
+#[test]
+fn a_write_with_a_read_version_keeps_supplied_embeddings_and_renews_computed_ones() {
+    let (daemon, _) = start();
+    daemon.put("computed", &[], b"tea").expect(200);
+    daemon.put_entry("supplied", &[], &json!({ "value": "tea", "embedding": [0.5] })).expect(200);
+    for (key, embedding) in [("computed", json!([1.0, 1.0])), ("supplied", json!([0.5]))] {
+        daemon.put(key, &[("redfence-read-version", "1")], b"coffee").expect(200);
+        assert_eq!(attributes(&daemon, key), json!([[embedding], null]), "{key}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use redfence_testing::{DEADLINE, wait_until};
 use serde_json::{Value, json};
 
+use super::super::reads::{attributes, put_with_attributes};
 use super::{Daemon, PLANNER, Session};
 
 const TOOLS: [&str; 2] = ["--tools", "tasks"];
@@ -154,6 +155,23 @@ fn a_read_under_a_lock_ignores_the_reads_of_other_unnamed_agents() {
     assert_eq!(complete(&session, &claim_id, "own", &json!({ "lock_id": lock_id })), "conflict");
     read();
     assert_eq!(complete(&session, &claim_id, "other own", &json!({ "lock_id": lock_id })), "completed");
+}
+
+#[test]
+fn a_result_keeps_the_embeddings_and_the_expiry_of_the_value_that_was_read() {
+    let daemon = Daemon::start(&TOOLS);
+    let session = Session::open(&daemon, PLANNER);
+    let lock_id = session.acquire("list")["lock_id"].take();
+    put_with_attributes(&daemon, "list");
+    for (task, is_locked) in [("t0", false), ("t1", true)] {
+        let claim_id = claim(&session, task, None);
+        let holder = if is_locked { json!({ "lock_id": lock_id }) } else { json!({ "claim_id": claim_id }) };
+        let mut read = holder.clone();
+        read["key"] = "list".into();
+        session.tool("memory_read", &read);
+        assert_eq!(complete(&session, &claim_id, "own", &holder), "completed");
+        assert_eq!(attributes(&daemon, "list"), json!([[[0.5]], 600_000]));
+    }
 }
 
 #[test]
