@@ -61,24 +61,46 @@ fn a_successor_fences_the_earlier_claim(daemon: &Daemon) {
     put(daemon, &current, "completed").expect_problem(410, "lost");
 }
 
+/// The store must return the records of a claim's reads as they were written, by key and in a listing.
+fn a_hit_replaces_only_a_hit(daemon: &Daemon) {
+    daemon.post("/v1/tasks/q", &json!({ "task": "search", "payload": "" })).expect(200);
+    let lease = lease_id(&claim(daemon, HOUR_MS).expect(200).json());
+    let held = [("redfence-lease", lease.as_str())];
+    daemon.read("hit-read", &held).expect(404);
+    for _ in 0..2 {
+        for key in ["hit-1", "hit-2", "hit-read"] {
+            daemon.put(key, &[], b"rival").expect(200);
+        }
+        daemon.call("GET", "/v1/memory?prefix=hit", &held, &[]).expect(200);
+    }
+    daemon.put("hit-1", &held, b"own").expect(200);
+    daemon.put("hit-2", &held, b"own").expect(200);
+    daemon.put("hit-read", &held, b"own").expect_problem(412, "conflict");
+}
+
+fn a_claim_fences(daemon: &Daemon) {
+    a_successor_fences_the_earlier_claim(daemon);
+    a_hit_replaces_only_a_hit(daemon);
+}
+
 #[live(needs = require_nothing)]
 fn a_claim_fences_sqlite() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("m").display());
-    a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &store]));
+    a_claim_fences(&Daemon::start(&["--store", &store]));
 }
 
 #[live]
 fn a_claim_fences_redis() {
     let server = RedisServer::start();
-    a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &server.url()]));
+    a_claim_fences(&Daemon::start(&["--store", &server.url()]));
 }
 
 #[live(needs = require_postgres)]
 fn a_claim_fences_postgres() {
     let server = PostgresServer::start();
     let url = PostgresServer::url_at(server.addr(), "postgres");
-    a_successor_fences_the_earlier_claim(&Daemon::start_as(command(&["serve", "--backend", &url]), &[]));
+    a_claim_fences(&Daemon::start_as(command(&["serve", "--backend", &url]), &[]));
 }
 
 #[live(needs = require_nothing)]
