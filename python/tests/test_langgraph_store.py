@@ -4,18 +4,24 @@ import asyncio
 import math
 import random
 import sqlite3
+import threading
 from contextlib import closing
 from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
 from graphs import approval, graph, sqlite_saver, thread, turn
+from langchain_core.messages import AIMessage
+from langchain_core.tools import tool
+from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode
 from langgraph.store.base import InvalidNamespaceError, PutOp
 from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command
-from support import eventually
+from support import LIMIT, done, elsewhere, eventually
 
 import redfence
+from redfence._sync.transport import path
 from redfence.langgraph import FencedSaver, RedfenceStore, exclusive
 
 pytestmark = pytest.mark.filterwarnings("ignore::redfence.SharingWarning")
@@ -222,3 +228,60 @@ async def test_concurrent_puts_share_calls_to_the_model_but_not_their_errors():
         puts = [store.aput(DOCS, text, {"text": text}) for text in ("good", "poison")]
         results = await asyncio.gather(*puts, return_exceptions=True)
         assert [type(result) for result in results] == [type(None), ValueError]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("prefix", ["", "a"])
+async def test_under_a_lock_a_put_or_delete_of_a_changed_item_is_refused(rf, store, key, prefix):
+    get, put, delete = (getattr(store, prefix + name) for name in ("get", "put", "delete"))
+    with rf.lock(key):
+        await done(get(DOCS, "fact"))
+        elsewhere(store.put, DOCS, "fact", {"text": "successor"})
+        with pytest.raises(redfence.Fenced):
+            await done(put(DOCS, "fact", {"text": "late"}))
+        with pytest.raises(redfence.Fenced):
+            await done(delete(DOCS, "fact"))
+        assert (await done(get(DOCS, "fact"))).value == {"text": "successor"}
+        await done(put(DOCS, "fact", {"text": "revised"}))
+
+
+def test_under_a_lock_a_put_of_an_item_that_the_program_has_not_seen_passes(rf, store, key):
+    with rf.lock(key):
+        store.put(DOCS, "status", {"a.b": 1})
+        # The store looks for such a field, and finds this item.
+        assert store.search(DOCS, filter={"a.b": 2}) == []
+        elsewhere(store.put, DOCS, "status", {"text": "other"})
+        store.put(DOCS, "status", {"text": "last"})
+    assert store.get(DOCS, "status").value == {"text": "last"}
+
+
+def test_a_put_that_follows_a_read_still_replaces_the_index_and_the_ttl(rf, store, key):
+    store.put(DOCS, "fact", {"text": "old"}, ttl=60)
+    with rf.lock(key):
+        store.get(DOCS, "fact")
+        store.put(DOCS, "fact", {"text": "new"}, index=False)
+    entry = rf.transport.call("GET", path("entries", f"{key}/docs/fact")).json()
+    assert (entry.get("ttl_ms"), store.search(DOCS, query="old")[0].score) == (None, None)
+
+
+def test_parallel_tools_of_an_exclusive_graph_lose_no_acknowledged_note(rf, store):
+    @tool
+    def remember(note: str) -> str:
+        """Saves a note."""
+        item = store.get(DOCS, "notes")
+        all_have_read.wait(LIMIT)
+        try:
+            store.put(DOCS, "notes", {"notes": [*(item.value["notes"] if item else []), note]})
+        except redfence.Fenced:
+            return "refused"
+        return note
+
+    all_have_read = threading.Barrier(3)
+    calls = [{"name": "remember", "args": {"note": note}, "id": note} for note in "abc"]
+    builder = StateGraph(MessagesState)
+    builder.add_node("model", lambda _: {"messages": [AIMessage("", tool_calls=calls)]})
+    builder.add_node("tools", ToolNode([remember]))
+    builder.add_edge(START, "model").add_edge("model", "tools")
+    messages = exclusive(builder.compile(), rf).invoke({"messages": []}, thread("notes"))["messages"]
+    saved = [message.content for message in messages[1:] if message.content != "refused"]
+    assert store.get(DOCS, "notes").value["notes"] == saved

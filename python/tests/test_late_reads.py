@@ -41,7 +41,7 @@ def test_a_holder_writes_as_usual_after_an_unanswered_read(flaky, proxy, rf, key
         flaky.memory.read(key, lease=lease)
         version = flaky.memory.write(key, 1, lease=lease, idempotency_key=key)
         assert flaky.memory.write(key, 1, lease=lease, idempotency_key=key) == version
-        assert rf.transport.call("GET", path("entries", key)).json().get("ttl_ms") is None
+        assert rf.transport.call("GET", path("entries", key)).json()["ttl_ms"] > 0
         flaky.memory.write(key, 2, lease=lease)
         rf.memory.update(key, lambda n: n + 1)
         flaky.memory.write(key, flaky.memory.read(key, lease=lease).value + 1, lease=lease)

@@ -115,6 +115,19 @@ def test_fastapi_frees_the_lock_of_an_abandoned_stream(rf, key, start, listener,
             assert lease.held
 
 
+def test_a_frozen_fastapi_request_whose_lock_is_in_a_dependency_changes_nothing(rf, key, start, listener, web):
+    start(f"uvicorn --fd {listener.fileno()} dependency:app")
+    assert web.post("/count?freezes=false").json() == 1
+    with ThreadPoolExecutor(1) as browser:
+        response = browser.submit(web.post, "/count?freezes=true")
+        frozen = eventually(lambda: rf.memory.get(f"{key}/frozen"))
+        with rf.lock(key):
+            rf.memory.write(key, rf.memory.get(key) + 100)
+        os.kill(frozen, signal.SIGCONT)
+        assert response.result().status_code == 500
+    assert rf.memory.get(key) == 101
+
+
 @contextmanager
 def run_kernel(cwd):
     """Uses Unix sockets, because Jupyter picks its TCP ports long before the kernel binds them."""

@@ -12,7 +12,8 @@ from typing import Any
 from urllib.parse import quote
 
 from .._runtime.deadline import Deadline, now
-from .blocks import Site, current_worker
+from .blocks import current_worker
+from .frames import Site
 
 # The reasons for the end of a lease that its holder chose.
 VOLUNTARY = ("released", "detached")

@@ -33,10 +33,19 @@ class EnclosingRun:
             raise LeaseLost(f"the enclosing redfence run has lost the lock on {self.resource!r}")
 
 
-def enclosing_run(lock_name: str) -> EnclosingRun | None:
-    """The nearest run, if it is for this lock. A daemon has left its session, and is not part of it."""
-    nearest = os.environ.get("REDFENCE_ENCLOSING_RUNS", "").rpartition(" ")[2]
+def nearest_run() -> EnclosingRun | None:
+    """The run whose command this process is part of. A daemon has left its session, and is not part of it."""
     state_file = os.environ.get("REDFENCE_STATE_FILE")
-    if state_file and nearest.startswith(f"{os.getsid(0)}:") and os.environ.get("REDFENCE_RESOURCE") == lock_name:
-        return EnclosingRun(lock_name, Path(state_file))
-    return None
+    if not state_file:
+        return None
+    nearest = os.environ.get("REDFENCE_ENCLOSING_RUNS", "").rpartition(" ")[2]
+    # Windows has no sessions.
+    if hasattr(os, "getsid") and not nearest.startswith(f"{os.getsid(0)}:"):
+        return None
+    return EnclosingRun(os.environ.get("REDFENCE_RESOURCE", ""), Path(state_file))
+
+
+def enclosing_run(lock_name: str) -> EnclosingRun | None:
+    """The nearest run, if it is for this lock."""
+    run = nearest_run()
+    return run if run is not None and run.resource == lock_name else None

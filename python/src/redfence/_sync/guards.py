@@ -1,0 +1,113 @@
+"""The write of an unread key in a block. It replaces only a version that existed while the block's locks were held."""
+
+# Written by make_sync.py from _async: change that.
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from .._http.endpoint import Identity
+from .._leases.enclosing import Call, Guard, lock_is_lost
+from .._leases.grant import Grant
+from .._runtime.deadline import now
+from ..errors import Conflict, LeaseLost, _is_transient
+from .transport import RETRY_FOR, Transport
+
+# The most leases that a server checks for one write. Any further ones are checked only by the clock.
+MAX_GUARDS = 64
+
+# Sends the write with these further headers, and returns its version.
+Send = Callable[[dict[str, str]], int]
+
+
+def send_guarded(transport: Transport, call: Call, key: str, guard: Guard, send: Send) -> int:
+    """Returns the version that the write has created."""
+    if guard.handed is None:
+        return _send_while_held(transport, key, guard.locks, send)
+    try:
+        version = send({"redfence-guard-version": str(guard.handed.version)})
+    except Conflict as conflict:
+        # If the reader's locks are unknown, any lease of the process may have been one of them.
+        if not guard.locks and call.has_lost_since(guard.handed.time):
+            raise call.refusal(key, conflict) from None
+        version = _send_while_held(transport, key, guard.locks, send)
+    call.note_guarded_write(key)
+    return version
+
+
+def _send_while_held(transport: Transport, key: str, locks: list[Grant], send: Send) -> int:
+    """The server checks its own locks in the same request. For any others, the client states a version."""
+    consequence = f"{key!r} was not written"
+    local = _checked_by(transport.endpoint.identity, locks[:MAX_GUARDS])
+    others = [lock for lock in locks if lock not in local]
+    # A key that is still at this version has had it all along.
+    version = 0
+    until = now() + RETRY_FOR
+    while True:
+        headers = {}
+        if local:
+            headers["redfence-guard"] = ", ".join([lock.id for lock in local])
+        if others:
+            headers["redfence-guard-version"] = str(version)
+        try:
+            return send(headers)
+        except LeaseLost as loss:
+            if _is_transient(loss) or "guard" not in loss.problem:
+                raise
+            _stop_unless_released(local.pop(loss.problem["guard"]), loss.reason, consequence)
+        except Conflict as conflict:
+            # Each conflict is another writer's success, so frequent writers could go on winning.
+            if now() > until:
+                raise _overtaken(key, conflict) from None
+            version = conflict.version
+            confirm_block(transport, [lock for lock in locks[:MAX_GUARDS] if lock in others], consequence)
+            for lock in others:
+                if reason := lock._tenure.ended():
+                    _stop_unless_released(lock, reason, consequence)
+
+
+def confirm_block(transport: Transport, locks: list[Grant], consequence: str) -> None:
+    """Raises `LeaseLost` if one of the first `MAX_GUARDS` locks of a block is lost."""
+    for lock in locks[:MAX_GUARDS]:
+        is_local = lock._is_from(transport.endpoint.identity)
+        try:
+            confirm(transport if is_local else lock._client.blocking.transport, lock)
+        except LeaseLost as loss:
+            _stop_unless_released(lock, loss.reason, consequence)
+
+
+def confirm(transport: Transport, lease: Grant) -> None:
+    """Raises `LeaseLost` after a break, which a holder otherwise notices only at its next heartbeat."""
+    # This extends nothing.
+    transport.call_again("POST", f"{lease._tenure.path}/heartbeat", json={"ttl_ms": 1}, leases=lease)
+
+
+def _checked_by(server: Identity, locks: list[Grant]) -> list[Grant]:
+    """Those that one request can name. Behind a load balancer, only one process knows an ID `local-PROCESS-SECRET`."""
+    checked = []
+    process = None
+    for lock in locks:
+        if not lock._is_from(server):
+            continue
+        if lock.id.startswith("local-"):
+            granter = lock.id.split("-")[1]
+            process = process or granter
+            if granter != process:
+                continue
+        checked.append(lock)
+    return checked
+
+
+def _stop_unless_released(lock: Grant, reason: str, consequence: str) -> None:
+    """A block can end while one of its tasks writes. That write then goes on, as a later one would."""
+    if not lock._is_given_up():
+        lock._end(reason)
+        raise lock_is_lost(lock, reason, consequence) from None
+
+
+def _overtaken(key: str, conflict: Conflict) -> Conflict:
+    detail = (
+        f"{key!r} was not written, because for {RETRY_FOR:.0f} s other writers changed it each time that the locks of "
+        "this block had been checked; use memory.update, or pass lease=() to skip the check"
+    )
+    return Conflict(detail, conflict.problem)
