@@ -13,7 +13,7 @@ from soak.run import run
 
 def test_a_short_seed_without_faults_keeps_the_promises():
     """This seed has most of the programs, and no function that hangs."""
-    check(27, draw(27, seconds=6, has_faults=False), BINARY, CHECKOUT)
+    check(3855, draw(3855, seconds=6, has_faults=False), BINARY, CHECKOUT)
 
 
 @pytest.mark.long

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 STORES = ["sqlite", "redis", "postgres"]
 SHARED_KEYS = ["plan", "notes", "todo"]
 FILE = "todo.json"
-KEYS = [*SHARED_KEYS, "threads", "results", "ledger", "journal", "tally"]
+TOOLS_KEY = "tools"
+KEYS = [*SHARED_KEYS, "threads", "results", "ledger", "journal", "tally", TOOLS_KEY]
 
 PERMITS = 2
 MAX_HOLD = 4
@@ -27,6 +28,7 @@ PROGRAMS = {
     "file": [0, 2],
     "permit": [0, 3],
     "job": [0, 2, 4],
+    "parallel_tools": [0, 1, 2],
 }
 
 # A worker's function fails these only in their first attempt. It never completes the kind "failing".

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import snippets
 
 import redfence
+from soak import tools
 from soak.history import Mistake
 from soak.plan import FAIL_ONCE, FILE, MAX_HOLD, PERMITS, RESERVE
 
@@ -126,6 +127,13 @@ class Agent(Program):
 
     async def plain_block_of_another_name(self):
         await self.plain_block("guard", "journal")
+
+    async def parallel_tools(self):
+        async with self.lock("turn"):
+            if self.is_async:
+                await tools.turn(self.rf, self.recorder)
+            else:
+                asyncio.run(tools.turn(self.rf.asynchronous, self.recorder))
 
     async def several(self):
         await self.update_all(self.loop.keys, self.code)
