@@ -12,4 +12,6 @@ def test_an_example_that_writes_what_it_has_read_passes_the_version() -> None:
     write_after_read = r"memory\.(?:read|get)\(([^,)]+)(?s:.*?)(memory\.write\(\1,.*)"
     writes = [write for program in programs for _, write in re.findall(write_after_read, program)]
     assert writes
-    assert [write for write in writes if "expected=" not in write] == []
+    # The guide to locks shows this one as a mistake.
+    mistake = 'memory.write("a", count + 1)  # instead: add("a", 1)'
+    assert [write for write in writes if "expected=" not in write] == [mistake]
