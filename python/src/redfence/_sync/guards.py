@@ -84,18 +84,14 @@ def confirm(transport: Transport, lease: Grant) -> None:
 
 def _checked_by(server: Identity, locks: list[Grant]) -> list[Grant]:
     """Those that one request can name. Behind a load balancer, only one process knows an ID `local-PROCESS-SECRET`."""
-    checked = []
-    process = None
-    for lock in locks:
-        if not lock._is_from(server):
-            continue
-        if lock.id.startswith("local-"):
-            granter = lock.id.split("-")[1]
-            process = process or granter
-            if granter != process:
-                continue
-        checked.append(lock)
-    return checked
+    own = [lock for lock in locks if lock._is_from(server)]
+    bound = [lock for lock in own if lock.id.startswith("local-")]
+    if not bound:
+        return own
+    process = bound[0].id.split("-")[1]
+    # These come first, so that the load balancer can route by the first ID.
+    routed = [lock for lock in bound if lock.id.split("-")[1] == process]
+    return routed + [lock for lock in own if lock not in bound]
 
 
 def _stop_unless_released(lock: Grant, reason: str, consequence: str) -> None:
