@@ -31,6 +31,18 @@ def test_a_slow_server_still_gets_the_heartbeats_of_its_leases():
     asyncio.run(run())
 
 
+def test_a_guarded_write_reaches_the_server_of_its_lease():
+    async def run():
+        async with deploy("redis", "haproxy") as deployment:
+            wanted = {"resource": "report", "mode": "write", "ttl_ms": 280_000}
+            lease = (await deployment.api.call("POST /v1/leases", wanted)).ok()
+            # The servers would otherwise take turns.
+            for _ in range(2 * len(deployment.ports)):
+                (await deployment.api.call("PUT /v1/memory/status", "1", {"redfence-guard": lease["lease_id"]})).ok()
+
+    asyncio.run(run())
+
+
 def test_requests_are_served_when_all_servers_fail_their_checks():
     async def run():
         async with deploy("redis", "haproxy") as deployment:
