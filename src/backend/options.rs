@@ -22,6 +22,9 @@ pub(crate) struct AcquireOptions {
     pub(crate) extend: Option<AutoExtend>,
     /// Describes the holder to operators.
     pub(crate) label: Option<Arc<str>>,
+    /// On Redis nodes, the label leaves with the grant instead of after it, which saves a write and a sync. A failed
+    /// attempt then leaves its label to expire, so this is only for callers that wait between attempts.
+    pub(crate) labels_attempts: bool,
     /// Recorded in the owner value. A leader's label also has its token.
     pub(crate) role: Option<Role>,
     /// The size of the semaphore that this lock belongs to.

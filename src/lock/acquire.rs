@@ -219,7 +219,9 @@ impl LockRequest {
         let latest_error =
             waiter.as_ref().map_or_else(LatestError::new, |waiter| waiter.latest_error.clone());
         let deadline = self.timeout.map(|timeout| started + timeout);
-        let options = AcquireOptions { deadline, latest_error, ..self.options()? };
+        // A leader's label has its token, which is not known before the grant.
+        let labels_attempts = self.role != Some(Role::Leader);
+        let options = AcquireOptions { deadline, latest_error, labels_attempts, ..self.options()? };
         let mut local_holder = None;
         let mut now = started;
         if let Some(waiter) = &mut waiter
@@ -263,6 +265,7 @@ impl LockRequest {
             initial_ttl: self.initial_ttl.map(|ttl| checked_ttl(ttl, drift)).transpose()?,
             extend,
             label: self.label.clone(),
+            labels_attempts: false,
             role: self.role,
             size: self.size,
             deadline: None,

@@ -115,7 +115,9 @@ impl DistributedLock {
             return Err(ConfigError::Unsupported { what: "a portable lease", backend: self.backend_name() });
         }
         let ttl = checked_ttl(ttl, self.inner.backend.drift())?;
-        Ok(move |guard| {
+        Ok(move |guard: LockGuard| {
+            // The guard was measured and watched as a member of a set. This ends both now, and not after the TTL.
+            guard.lease().lose(crate::proto::redlock::LostReason::Released);
             PortableLease::new(self.clone(), guard, ttl, label.or(self.inner.label.as_deref()), false)
         })
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join;
 use tracing::Instrument;
 
 use super::check::checked_ttl;
@@ -38,6 +39,9 @@ pub struct PortableLease {
     unanswered: AtomicBool,
     /// Known only to the process that acquired the lease.
     label: Option<Label>,
+    /// The lease of the guard that this one was made from. The next waiter of this process waits for its end, instead
+    /// of making an attempt that must fail.
+    followed: Option<Lease>,
     #[cfg(feature = "metrics")]
     hold: Option<crate::metrics::Hold>,
 }
@@ -77,6 +81,7 @@ impl DistributedLock {
                 valid_until: AtomicU64::new(until.as_micros()),
                 unanswered: AtomicBool::new(false),
                 label: None,
+                followed: None,
                 #[cfg(feature = "metrics")]
                 hold: None,
             }),
@@ -102,8 +107,13 @@ impl PortableLease {
         label: Option<&str>,
         is_term: bool,
     ) -> Self {
-        // Marking the guard's lease as released ends its background tasks now, and not after the TTL.
-        guard.lease().lose(LostReason::Released);
+        let mut followed = Some(guard.lease().clone());
+        // A service with a queue wakes the next waiter itself. Marking the guard's lease as released ends its
+        // background tasks there now, and not after the TTL.
+        if locks.inner.backend.queues_attempts() {
+            guard.lease().lose(LostReason::Released);
+            followed = None;
+        }
         let lease = guard.keep();
         let clock = locks.inner.backend.clock();
         Self {
@@ -118,6 +128,7 @@ impl PortableLease {
                 let token = if is_term { lease.token() } else { None };
                 Label::new(text, clock.unix_micros()).with_token(token)
             }),
+            followed,
             #[cfg(feature = "metrics")]
             hold: Some(crate::metrics::Hold::new(
                 locks.backend_name(),
@@ -213,8 +224,10 @@ impl PortableLease {
         let span = spans::release(&self.lock_name, self.owner);
         let token = self.token.map_or(0, FencingToken::get);
         let valid_until = Some(self.valid_until()).filter(|deadline| self.now() < *deadline);
-        let ReleaseReport { outcome, report } =
-            backend.release(&self.lock_name, self.owner, self.ttl, token).instrument(span.clone()).await;
+        let releasing =
+            backend.release(&self.lock_name, self.owner, self.ttl, token).instrument(span.clone());
+        // The release is polled first, so the next waiter's attempt leaves right behind it.
+        let (ReleaseReport { outcome, report }, ()) = join(releasing, async { self.wake_follower() }).await;
         if outcome == ReleaseOutcome::Unknown && !backend.repeats_releases() {
             self.keep_releasing();
         }
@@ -223,6 +236,12 @@ impl PortableLease {
         tracing::info!(resource = self.lock_name, owner = self.owner.short(), %outcome, nodes = %report, "released");
         self.record_end(LostReason::Released);
         ReleaseReport { outcome, report }
+    }
+
+    fn wake_follower(&self) {
+        if let Some(followed) = &self.followed {
+            followed.lose(LostReason::Released);
+        }
     }
 
     /// Repeats the release in the background until the service answers, or the queue entry has expired.
@@ -292,9 +311,11 @@ impl PortableLease {
     }
 }
 
-#[cfg(feature = "metrics")]
 impl Drop for PortableLease {
     fn drop(&mut self) {
+        // Only the nodes can now tell the next waiter when the lease ends.
+        self.wake_follower();
+        #[cfg(feature = "metrics")]
         self.hold.iter().for_each(|hold| hold.kept(self.now()));
     }
 }

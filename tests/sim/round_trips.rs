@@ -104,6 +104,38 @@ fn a_hand_over_within_a_process_takes_one_round_trip() {
 }
 
 #[test]
+fn the_next_waiter_follows_a_portable_lease() {
+    let hold = ROUND_TRIP * 5;
+    let (mut harness, _, clients) = harness(1);
+    let grants = harness.call(&clients[0].0, async move |caller| {
+        // The nodes load the scripts.
+        caller.locks.acquire(KEY).await.expect("free").release().await;
+        let hold_lock = async |_| {
+            let lease = caller.locks.lock(KEY).acquire_portable().await.expect("no fault");
+            let granted = caller.clock.now();
+            caller.clock.sleep(hold).await;
+            assert!(caller.release(&lease).await);
+            granted
+        };
+        join_all((0..4).map(hold_lock)).await
+    });
+    let gaps: Vec<_> = grants.windows(2).map(|pair| pair[1].since(pair[0] + hold)).collect();
+    assert_eq!(gaps, [ROUND_TRIP; 3]);
+    harness.assert_safe();
+}
+
+#[test]
+fn the_label_of_a_caller_that_would_wait_arrives_with_its_grant() {
+    let (mut harness, _, clients) = harness(1);
+    let owner = harness.call(&clients[0].0, async |caller| {
+        caller.locks.acquire(KEY).await.expect("free").release().await;
+        caller.locks.lock(KEY).label("planner").acquire_portable().await.expect("free").owner()
+    });
+    let label = harness.world.command(0, &["GET", &format!("redfence:label:{owner}")]);
+    assert!(format!("{label:?}").contains("planner"), "{label:?}");
+}
+
+#[test]
 fn an_acquisition_after_a_dropped_guard_takes_one_round_trip() {
     let (mut harness, _, clients) = harness(1);
     let time = harness.call(&clients[0].0, async |caller| {

@@ -224,6 +224,7 @@ impl Fixture {
             deadline: None,
             latest_error: LatestError::default(),
             label: None,
+            labels_attempts: false,
             role: None,
         };
         self.locks.attempt(&options, wait).await.map(LockGuard::new)

@@ -167,6 +167,7 @@ async fn try_update<const SESSIONS: bool>(
         deadline: None,
         latest_error: LatestError::default(),
         label: None,
+        labels_attempts: false,
         role: None,
     };
     let cancel_after = process.draw(|rng| (rng.u8(0..10) == 0).then(|| ttl.mul_f64(rng.f64())));

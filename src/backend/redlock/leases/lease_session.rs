@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Span;
 
 use super::client::Redlock;
 use super::exchange::Exchange;
+use super::holder_label::HolderLabel;
 use super::restart_monitor::{MonitorGuard, RestartMonitor};
 use super::table::{Outbox, SessionHandler, SessionInput};
 use crate::backend::AcquireOptions;
@@ -20,9 +20,8 @@ use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::SessionStep;
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Cause, Command, DriverLease, Label, Lease, PendingRelease, ReleaseReport};
+use crate::lease::{Cause, Command, DriverLease, Lease, PendingRelease, ReleaseReport};
 use crate::proto::connection::lane::Lane;
-use crate::proto::primitives::role::Role;
 use crate::proto::redlock::{
     AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Operation, Output, Reply, Round, Session,
 };
@@ -85,16 +84,6 @@ struct Attempt {
     result_sender: Option<oneshot::Sender<AttemptResult>>,
 }
 
-/// The label that describes the holder. It is written after the acquisition and after each extension.
-struct HolderLabel {
-    text: Option<Arc<str>>,
-    /// The lease is a leader's term, so its label includes the token.
-    is_term: bool,
-    /// The label as it is stored on the nodes. Set at the acquisition.
-    stored: Option<Box<Label>>,
-    latest_write: Option<JoinHandle<()>>,
-}
-
 /// The extensions whose outcome has not been reported yet.
 #[derive(Default)]
 struct Extensions {
@@ -118,7 +107,10 @@ struct Extending {
 impl SessionHandler for LeaseSession {
     fn handle(&mut self, input: SessionInput, outbox: &mut Outbox) {
         match input {
-            SessionInput::Start(id) => self.exchange.latest_id.session = id,
+            SessionInput::Start(id) => {
+                self.exchange.latest_id.session = id;
+                self.label.attempt_begins(&self.exchange, outbox);
+            }
             SessionInput::Answer(node, serial, mut answer) => {
                 let span = self.current_span.span();
                 let (round, early_release) = self.exchange.receive(node, serial, &mut answer, span, outbox);
@@ -162,7 +154,7 @@ impl SessionHandler for LeaseSession {
 impl LeaseSession {
     pub(super) fn new(
         Redlock { cluster, restart_monitor, .. }: &Redlock,
-        AcquireOptions { lock_name, label, role, ttl, initial_ttl, .. }: &AcquireOptions,
+        options @ AcquireOptions { lock_name, ttl, initial_ttl, .. }: &AcquireOptions,
         precedence: &Precedence,
         config: Config,
         owner: Owner,
@@ -204,12 +196,7 @@ impl LeaseSession {
             pending_release: None,
             kept: false,
             span_round: Round::Grant,
-            label: HolderLabel {
-                text: label.clone(),
-                is_term: *role == Some(Role::Leader),
-                stored: None,
-                latest_write: None,
-            },
+            label: HolderLabel::new(options),
         })
     }
 
@@ -408,10 +395,7 @@ impl LeaseSession {
     /// Lets the lease expire instead of releasing it. Requests in flight are still awaited.
     fn keep(&mut self) {
         self.kept = true;
-        // Make a drain wait for the label, because the holder's program may exit right after draining.
-        if let Some(label_write) = self.label.latest_write.take() {
-            self.exchange.cluster.tasks.spawn(label_write);
-        }
+        self.label.delay_drain(&self.exchange);
         if let Some(lease) = self.lease.take().map(DriverLease::leave) {
             tracing::info!(resource = self.lock_name, owner = lease.owner().short(), "kept");
             tokio::spawn(async move { lease.lost().await });
@@ -448,7 +432,7 @@ impl LeaseSession {
                 if let Some(lease) = &self.lease {
                     lease.prolong(valid_until);
                 }
-                self.write_label(valid_until);
+                self.label.write(&self.exchange, valid_until);
                 self.finish_extension(round, Ok(()));
                 self.extensions.latest = None;
             }
@@ -504,12 +488,7 @@ impl LeaseSession {
         self.monitored = Some(self.restart_monitor.add());
         self.current_span.end("acquired");
         self.finish_attempt(Ok(lease), outbox);
-        if let Some(text) = self.label.text.as_deref() {
-            let term_token = if self.label.is_term { token } else { None };
-            let label = Label::new(text, self.exchange.cluster.clock.unix_micros()).with_token(term_token);
-            self.label.stored = Some(Box::new(label));
-        }
-        self.write_label(valid_until);
+        self.label.acquired(&self.exchange, token, valid_until);
         self.leave_lists();
     }
 
@@ -667,16 +646,6 @@ impl LeaseSession {
         }
         let remaining = self.lease.as_ref().map(|lease| lease.remaining()).unwrap_or_default();
         ExtendError::NoQuorum { remaining, report: self.report() }
-    }
-
-    /// Writes the holder's label in the background.
-    fn write_label(&mut self, valid_until: Timestamp) {
-        let Some(label) = self.label.stored.clone() else { return };
-        let cluster = Arc::clone(&self.exchange.cluster);
-        let owner = self.exchange.session.owner();
-        let validity = valid_until.since(cluster.clock.now());
-        let write = async move { cluster.write_label(owner, Some(&label), validity).await };
-        self.label.latest_write = Some(tokio::spawn(write));
     }
 
     fn finish_attempt(&mut self, result: AttemptResult, outbox: &mut Outbox) {

@@ -10,6 +10,7 @@ mod client;
 mod driver;
 mod drivers;
 mod exchange;
+mod holder_label;
 mod lease_session;
 mod open_releases;
 mod owner_session;

@@ -138,7 +138,8 @@ pub(super) async fn upgrade(transport: &Transport) -> Result<(), StoreError> {
             // Every function of those releases lacks the table of marks.
             let row = lacking(transport, "redfence_expire(text, integer)", "redfence_mark").await?;
             if let Some(obstacle) = row.as_ref().and_then(obstacle) {
-                let problem = format!("the store keeps the functions of 0.5.0 or earlier, because {obstacle}");
+                let problem =
+                    format!("the store keeps the functions of 0.5.0 or earlier, because {obstacle}");
                 return Err(ErrorClass::Permanent.into_store_error(transport.store(), problem));
             }
         }
