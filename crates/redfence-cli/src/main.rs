@@ -100,7 +100,13 @@ fn run_program() -> Exit {
         None | Some(Command::Tour(_) | Command::Simulate(_) | Command::Agents(_)) => "error",
         Some(_) => "warn",
     });
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    // A few local clients cannot keep a second worker busy, and a request would only move between the two.
+    #[cfg(all(unix, feature = "serve"))]
+    if matches!(&cli.command, Some(Command::Serve(args)) if args.is_for_local_programs()) {
+        builder.worker_threads(1);
+    }
+    let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&Failure::new(Exit::Internal, error)),
     };

@@ -97,6 +97,14 @@ pub(crate) struct ServeArgs {
     pub(super) shared_guard: Option<PathBuf>,
 }
 
+#[cfg(unix)]
+impl ServeArgs {
+    /// Whether this is the server of `shared()` or `local()`.
+    pub(crate) const fn is_for_local_programs(&self) -> bool {
+        self.shared_server.is_some() || (self.stop_with_stdin && matches!(self.listen, Address::Unix(_)))
+    }
+}
+
 impl ServeArgs {
     pub(crate) const fn has_own_nodes(&self) -> bool {
         self.embedded.is_some() || self.data_dir.is_some()

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use axum::extract::{FromRequestParts, Request, State};
+use axum::extract::{FromRequestParts, Request};
 use axum::http::{HeaderMap, StatusCode, header, request::Parts};
-use axum::middleware::Next;
-use axum::response::Response;
 use subtle::ConstantTimeEq;
 
 use super::connections::Connection;
@@ -86,12 +84,8 @@ impl Access {
     }
 }
 
-/// Middleware that authenticates the client and adds it to the request's extensions.
-pub(super) async fn authenticate(
-    State(access): State<Access>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
+/// Authenticates the client, and adds it to the request's extensions.
+pub(super) fn authenticate(access: &Access, request: &mut Request) -> Result<(), Problem> {
     if request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.is_stranger) {
         return Err(Problem::forbidden(
             "this server admits only its own user and root; for other users, start it with --tokens or \
@@ -100,27 +94,23 @@ pub(super) async fn authenticate(
     }
     let client = access.client(request.headers())?;
     request.extensions_mut().insert(client);
-    Ok(next.run(request).await)
+    Ok(())
 }
 
-/// Middleware against DNS rebinding, in which a web page points its own host name at this machine to reach
+/// Protects against DNS rebinding, in which a web page points its own host name at this machine to reach
 /// local servers. Such a request has an unknown `Host`, or an `Origin` header.
-pub(super) async fn check_host(
-    State(allowed_hosts): State<Arc<[String]>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
+pub(super) fn check_host(allowed_hosts: &[String], request: &Request) -> Result<(), Problem> {
     if request.headers().contains_key(header::ORIGIN) {
         return Err(Problem::forbidden("web pages may not call this server"));
     }
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    if !is_allowed(host, &allowed_hosts) {
+    if !is_allowed(host, allowed_hosts) {
         return Err(Problem::forbidden(format_args!(
             "the Host header {host:?} is not allowed: use the server's address, or allow the name with \
              --allow-host"
         )));
     }
-    Ok(next.run(request).await)
+    Ok(())
 }
 
 fn is_allowed(host: &str, allowed: &[String]) -> bool {

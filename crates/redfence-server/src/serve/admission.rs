@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::HttpBody;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::Response;
@@ -17,7 +17,7 @@ use super::capacity::Capacity;
 use super::connections::Connection;
 use super::problem::Problem;
 use super::state::ServerState;
-use super::turn::{wait_for_turn, yield_to_priority};
+use super::turn::wait_for_turn;
 
 /// How long a read may wait for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,6 +30,8 @@ enum RequestClass<'a> {
     /// Runs on the connection's runtime instead of the store's threads, unless its body is large. An MCP tool
     /// that uses the store moves its own work to those threads.
     Inline,
+    /// Has little to compute, unless its body is large. Its handler moves a large response to the store's threads.
+    Light,
     Ordinary,
 }
 
@@ -57,6 +59,14 @@ impl<'a> RequestClass<'a> {
             ) => Self::Read(&capacity.page_reads),
             (_, "/v1/locks" | "/v1/overview") => Self::Read(&capacity.lock_listings),
             (_, "/v1/leases" | "/v1/leases/batch" | "/v1/leaders/{election}" | "/mcp") => Self::Inline,
+            (
+                _,
+                "/v1/memory/{key}"
+                | "/v1/tasks/{queue}/claim"
+                | "/v1/tasks/{queue}/complete"
+                | "/v1/tasks/{queue}/results",
+            )
+            | ("POST", "/v1/tasks/{queue}") => Self::Light,
             _ => Self::Ordinary,
         }
     }
@@ -65,8 +75,8 @@ impl<'a> RequestClass<'a> {
 /// Refuses a request that exceeds a limit. An admitted one keeps its permits until its response has been
 /// sent, which tower's limit alone would not do.
 pub(super) async fn admit(
-    State(server): State<Arc<ServerState>>,
-    route: MatchedPath,
+    server: &Arc<ServerState>,
+    route: &MatchedPath,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
@@ -87,14 +97,11 @@ pub(super) async fn admit(
     let is_raw_value = route.as_str() == "/v1/memory/{key}";
     let format = if is_raw_value { Format::Raw } else { Format::Json };
     let (mut request, received) = buffers.receive(request, server.limits.body, format).await?;
-    if route.as_str() == "/v1/leases" && request.uri().query().is_some() {
-        Box::pin(yield_to_priority(&server, &mut request)).await?;
-    }
     let is_small = request.body().size_hint().lower() <= MAX_UNCOUNTED_BYTES as u64;
     let response = match class {
         RequestClass::Read(permits) => {
             // A read that waits for its turn must not hold one of the few permits.
-            wait_for_turn(&server, &mut request).await?;
+            wait_for_turn(server, &mut request).await?;
             let mut limited = ConcurrencyLimit::with_semaphore(next, Arc::clone(permits));
             let ready = tokio::time::timeout(QUEUE_TIMEOUT, ServiceExt::<Request>::ready(&mut limited)).await;
             let Ok(ready) = ready.map_err(|_| Problem::overloaded("queued reads"))?;
@@ -108,7 +115,7 @@ pub(super) async fn admit(
             response
         }
         RequestClass::Stream | RequestClass::Inline if is_small => next.run(request).await,
-        _ if is_raw_value && is_small => {
+        RequestClass::Light if is_small => {
             server.run_light(next.run(request)).await.ok_or_else(Problem::aborted)?
         }
         _ => server.workers.run(next.run(request)).await.ok_or_else(Problem::aborted)?,

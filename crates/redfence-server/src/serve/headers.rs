@@ -30,3 +30,12 @@ pub(super) fn duration_header(headers: &HeaderMap, name: &str) -> Result<Option<
 pub(super) fn requested_wait(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     duration_header(headers, "Redfence-Wait-Ms")
 }
+
+/// A header that is `true` or `false`. A missing one is false.
+pub(super) fn flag_header(headers: &HeaderMap, name: &str) -> Result<bool, Problem> {
+    match single_header(headers, name)? {
+        None | Some(b"false") => Ok(false),
+        Some(b"true") => Ok(true),
+        Some(_) => Err(Problem::invalid(format_args!("{name}: use true or false"))),
+    }
+}

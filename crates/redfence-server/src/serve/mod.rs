@@ -7,7 +7,7 @@
 //! | Layer | Modules | Responsibility |
 //! |---|---|---|
 //! | Server | this module | Builds the state, runs, and shuts down |
-//! | Routes | `api`, `admission` | The handlers, and the decision whether a request may run |
+//! | Routes | `api`, `middleware`, `admission` | The handlers, and the decision whether a request may run |
 //! | State | `state` | What all handlers share |
 //! | Leases | `parked`, `release`, `lease`, `portable`, `observers` | Waits and leases that outlast a request |
 //! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
@@ -62,6 +62,7 @@ mod headers;
 mod lease;
 mod lease_id;
 mod listen;
+mod middleware;
 mod observe;
 mod observers;
 mod parked;
@@ -302,6 +303,7 @@ impl Server {
         shutdown.await;
         stop.cancel();
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, server.releases.await_begun(|_| true)).await;
         server.leases.leave_to_expire().await;
         server.locks.drain(DRAIN_TIMEOUT).await;
         drop(server);

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{MatchedPath, Request, State};
-use axum::middleware::Next;
+use axum::extract::{MatchedPath, Request};
 use axum::response::Response;
 use metrics::Unit;
 use redfence::lock::clock::Clock;
@@ -39,7 +38,11 @@ pub(super) fn describe() {
     metrics::gauge!(BUFFERED_BYTES).increment(0);
 }
 
-pub(super) async fn observe(State(telemetry): State<Telemetry>, request: Request, next: Next) -> Response {
+pub(super) async fn observe<F: Future<Output = Response>>(
+    telemetry: &Telemetry,
+    request: Request,
+    respond: impl FnOnce(Request) -> F,
+) -> Response {
     let started = telemetry.clock.now();
     let method = METHODS.into_iter().find(|known| *known == request.method().as_str()).unwrap_or("_OTHER");
     let route = request.extensions().get::<MatchedPath>().map_or("unmatched", MatchedPath::as_str).to_owned();
@@ -60,7 +63,7 @@ pub(super) async fn observe(State(telemetry): State<Telemetry>, request: Request
     if let (Some(join), Some(parent), false) = (telemetry.join_trace, parent, span.is_disabled()) {
         join(&span, parent, state.unwrap_or_default());
     }
-    let response = next.run(request).instrument(span.clone()).await;
+    let response = respond(request).instrument(span.clone()).await;
     let status = response.status();
     span.record("http.response.status_code", i64::from(status.as_u16()));
     if status.is_server_error() {

@@ -4,14 +4,16 @@
 //! that lookup in the background, as a release that has begun repeats itself. Such a release counts toward
 //! `--max-leases`, because its ID cannot be verified yet.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::ReleaseOutcome;
 use redfence_proto::wait::retry::Backoff;
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
-use super::lease::{ClientLeases, Lookup};
+use super::lease::{ClientLease, ClientLeases, Lookup};
 use super::lease_id::LeaseId;
 use crate::service::client::Client;
 
@@ -27,11 +29,18 @@ pub(super) struct Releases {
     max_ttl: Duration,
     /// Those whose lookup is being repeated.
     pending: Mutex<HashSet<Request>>,
+    /// Those that their clients do not await, by lease ID.
+    unawaited: Mutex<HashMap<String, Unawaited>>,
+}
+
+struct Unawaited {
+    lock_name: String,
+    ended: CancellationToken,
 }
 
 impl Releases {
     pub(super) fn new(leases: ClientLeases, max_ttl: Duration) -> Arc<Self> {
-        Arc::new(Self { leases, max_ttl, pending: Mutex::default() })
+        Arc::new(Self { leases, max_ttl, pending: Mutex::default(), unawaited: Mutex::default() })
     }
 
     pub(super) async fn release(self: &Arc<Self>, id: String, client: Client) -> ReleaseOutcome {
@@ -45,14 +54,47 @@ impl Releases {
         ReleaseOutcome::Unknown
     }
 
+    /// Begins a release, and does not wait for the nodes. Returns false if the client must release the lease itself.
+    pub(super) async fn begin(self: &Arc<Self>, id: &str, client: &Client) -> bool {
+        let Ok(lease) = self.leases.find(id, client, Lookup::Unverified).await else { return false };
+        let id = id.to_owned();
+        let ended = CancellationToken::new();
+        let unawaited = Unawaited { lock_name: lease.lock_name().to_owned(), ended: ended.clone() };
+        self.unawaited().insert(id.clone(), unawaited);
+        let releases = Arc::clone(self);
+        let releasing = async move {
+            let _ended = ended.drop_guard();
+            releases.end(&lease).await;
+            releases.unawaited().remove(&id);
+        };
+        tokio::spawn(releasing.in_current_span());
+        true
+    }
+
+    /// Waits for the releases that have [begun](Self::begin) by now, of the locks that `concerns` accepts. Their clients
+    /// already take these locks for free.
+    pub(super) async fn await_begun(&self, concerns: impl Fn(&str) -> bool) {
+        let mut begun = Vec::new();
+        for release in self.unawaited().values() {
+            if concerns(&release.lock_name) {
+                begun.push(release.ended.clone());
+            }
+        }
+        for ended in begun {
+            ended.cancelled().await;
+        }
+    }
+
+    async fn end(&self, lease: &ClientLease) -> ReleaseOutcome {
+        let outcome = lease.release().await;
+        self.leases.service.reservations.release(lease.fence()).await;
+        outcome
+    }
+
     /// `None` if the lookup has failed, and must be repeated.
     async fn try_release(&self, id: &str, client: &Client) -> Option<ReleaseOutcome> {
         match self.leases.find(id, client, Lookup::ForRelease).await {
-            Ok(lease) => {
-                let outcome = lease.release().await;
-                self.leases.service.reservations.release(lease.fence()).await;
-                Some(outcome)
-            }
+            Ok(lease) => Some(self.end(&lease).await),
             Err(problem) => problem.is_lost().then_some(ReleaseOutcome::NotHeld),
         }
     }
@@ -87,6 +129,10 @@ impl Releases {
             }
             failures = failures.saturating_add(1);
         }
+    }
+
+    fn unawaited(&self) -> MutexGuard<'_, HashMap<String, Unawaited>> {
+        self.unawaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pending(&self) -> MutexGuard<'_, HashSet<Request>> {

@@ -1,39 +1,25 @@
-//! Makes a read with `Redfence-Turn` wait for its turn, and a locked update for a priority.
+//! Makes a read with `Redfence-Turn` wait for its turn.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::RequestExt;
-use axum::extract::{Path, Query, Request};
+use axum::extract::{Path, Request};
 use axum::http::{HeaderMap, StatusCode};
 use redfence_proto::memory::priority::{self, Obstacle};
-use serde::Deserialize;
 
-use super::headers::{duration_header, requested_wait, single_header};
+use super::headers::{duration_header, flag_header, requested_wait, single_header};
 use super::problem::Problem;
 use super::state::ServerState;
 use crate::service::client::{Client, Right};
-use crate::service::digest::hex_digest;
 use crate::service::keys::checked_client_key;
 use crate::service::turns::{Caller, Wanted};
 use crate::service::write::MAX_RESERVATION_WAIT;
 
 const MAX_NAME_BYTES: usize = 64;
 
-/// How long an acquisition waits for the store to tell of a priority. The client counts that against its lease.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-fn flag(headers: &HeaderMap, name: &str) -> Result<bool, Problem> {
-    match single_header(headers, name)? {
-        None | Some(b"false") => Ok(false),
-        Some(b"true") => Ok(true),
-        Some(_) => Err(Problem::invalid(format_args!("{name}: use true or false"))),
-    }
-}
-
 /// Whether the client renews its priority or reservation, and ends it with its call.
 pub(super) fn client_renews(headers: &HeaderMap) -> Result<bool, Problem> {
-    flag(headers, "Redfence-Renews")
+    flag_header(headers, "Redfence-Renews")
 }
 
 /// The priority that the request asks for, if any.
@@ -42,7 +28,7 @@ pub(super) fn wanted_priority(
     headers: &HeaderMap,
     is_renewed: bool,
 ) -> Result<Option<Wanted>, Problem> {
-    let request = priority::Request::new(flag(headers, "Redfence-Priority-Early")?);
+    let request = priority::Request::new(flag_header(headers, "Redfence-Priority-Early")?);
     let limit = duration_header(headers, "Redfence-Priority-Ms")?.filter(|limit| !limit.is_zero());
     let limit = limit.map(|limit| limit.min(server.limits.hold));
     Ok(limit
@@ -88,38 +74,4 @@ pub(super) async fn as_waiter<F: Future<Output = Result<(), Obstacle>>>(
     let detail = "other writers of this key have their turn: read again, or read without Redfence-Turn";
     let reason = (obstacle == Obstacle::Reservation).then(|| "reserved".to_owned());
     Err(Problem::new(StatusCode::CONFLICT, "contended", detail).with(|document| document.reason = reason))
-}
-
-/// The query of a locked update's acquisition.
-#[derive(Deserialize)]
-struct LockedUpdate {
-    after_priority: Option<String>,
-    priority_holder: Option<String>,
-}
-
-/// Refuses a locked update's acquisition while it must wait for a priority.
-pub(super) async fn yield_to_priority(
-    server: &Arc<ServerState>,
-    request: &mut Request,
-) -> Result<(), Problem> {
-    let Query(update) = Query::<LockedUpdate>::try_from_uri(request.uri()).map_err(Problem::invalid)?;
-    let Some(key) = update.after_priority else { return Ok(()) };
-    let client: Client = request.extract_parts().await?;
-    if !client.can(Right::Write, &key) {
-        return Ok(());
-    }
-    let shared = Arc::clone(server);
-    let lookup = server.run_light(async move { shared.turns.priority_holder(&key).await });
-    let Ok(Some(Some(name))) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else { return Ok(()) };
-    let current = hex_digest(&String::from_utf8_lossy(&name));
-    let found = update.priority_holder.as_ref().unwrap_or(&current);
-    // The client ends its wait by omitting the query.
-    if !priority::delays_lock(found, Some(&current), Duration::MAX) {
-        return Ok(());
-    }
-    let detail = "an update of this key has priority: ask again later, or without after_priority";
-    Err(Problem::new(StatusCode::CONFLICT, "contended", detail).with(|document| {
-        document.reason = Some("priority".to_owned());
-        document.holder = Some(current);
-    }))
 }

@@ -13,9 +13,9 @@ use tracing::Instrument;
 pub(crate) struct StoreWorkers(Option<Runtime>);
 
 impl StoreWorkers {
-    /// Starts as many threads as the current runtime has, and at least two.
+    /// Starts as many threads as there are cores, and at least two.
     pub(crate) fn start() -> Self {
-        let threads = Handle::current().metrics().num_workers().max(2);
+        let threads = std::thread::available_parallelism().map_or(2, usize::from).max(2);
         let runtime =
             Builder::new_multi_thread().worker_threads(threads).thread_name("redfence-store").build();
         Self(Some(runtime.expect("only the I/O driver can fail to start, and it is disabled")))

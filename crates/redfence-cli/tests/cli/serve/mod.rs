@@ -8,6 +8,7 @@ mod isolation;
 mod leases;
 mod limits;
 mod load;
+mod locked_updates;
 #[cfg(feature = "mcp")]
 mod mcp;
 mod memory;

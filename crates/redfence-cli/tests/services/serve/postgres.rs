@@ -25,6 +25,26 @@ fn one_url_gives_locks_memory_and_vector_search() {
     start(&["--store", "in-process"]).read("a", &[]).expect(404);
 }
 
+/// Here a release and the next attempt use different connections, so only the server keeps their order.
+#[live(needs = require_postgres)]
+fn a_lock_that_a_write_has_released_is_free_for_the_next_attempt() {
+    let server = PostgresServer::start();
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let daemon = Daemon::start_as(command(&["serve", "--backend", &url]), &[]);
+    let lease = daemon.lease("a", 120_000);
+    // The release has not begun its work when the next request arrives.
+    server.sql(
+        "ALTER FUNCTION redfence_lock.leave RENAME TO leave_now;
+         CREATE FUNCTION redfence_lock.leave(text, text, bigint) RETURNS boolean LANGUAGE sql
+           AS 'SELECT pg_sleep(0.3); SELECT redfence_lock.leave_now($1, $2, $3)';
+         ALTER FUNCTION redfence_lock.withdraw RENAME TO withdraw_now;
+         CREATE FUNCTION redfence_lock.withdraw(text, text) RETURNS boolean LANGUAGE sql
+           AS 'SELECT pg_sleep(0.3); SELECT redfence_lock.withdraw_now($1, $2)'",
+    );
+    daemon.put("a", &[("redfence-lease", &lease), ("redfence-release", "true")], b"1").expect(200);
+    daemon.acquire("a", 120_000, 0).expect(201);
+}
+
 #[live(needs = require_postgres)]
 fn a_role_that_may_only_read_is_reported_and_stays_ready() {
     let server = PostgresServer::start();

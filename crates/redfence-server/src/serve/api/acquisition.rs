@@ -28,6 +28,14 @@ pub(super) async fn acquire(
     // At the limit of waiters, the request still gets one attempt.
     let waiter = (!wait.is_zero()).then(|| server.capacity.waiter_permit());
     let wait = if let Some(Ok(_)) = waiter { wait } else { Duration::ZERO };
+    // A request that waits is served once the release has arrived.
+    if wait.is_zero() {
+        let is_wanted = |lock_name: &str| match &target.kind {
+            LeaseKind::All(names) => names.contains(lock_name),
+            _ => lock_name == target.name,
+        };
+        server.releases.await_begun(is_wanted).await;
+    }
     let acquired = match headers.get(WAITER_HEADER).map(HeaderValue::as_bytes) {
         Some(name) if name.is_empty() || name.len() > MAX_WAITER_BYTES => {
             return Err(Problem::invalid(format_args!("Redfence-Waiter: 1 to {MAX_WAITER_BYTES} bytes")));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use redfence::Timestamp;
 use redfence::lock::DEFAULT_TTL;
@@ -17,6 +17,7 @@ use utoipa::ToSchema;
 use super::acquisition::{acquire, checked_options, no_token};
 use super::claims;
 use super::durations::{checked_duration, millis};
+use super::locked_update::{FirstRead, LockedUpdate};
 use crate::serve::claim::ClaimId;
 use crate::serve::lease::{ClientLease, Lookup};
 use crate::serve::problem::{Problem, ProblemDocument};
@@ -113,6 +114,9 @@ pub(super) struct Lease {
     ttl_ms: u64,
     #[serde(flatten)]
     deadline: Deadline,
+    /// The key that the query's `read` names. Omitted if the value is large, or cannot be read now: read it yourself then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read: Option<FirstRead>,
 }
 
 impl Lease {
@@ -136,6 +140,7 @@ impl Lease {
             backend_id: server.locks.backend_id().to_string(),
             ttl_ms: millis(held.ttl()),
             deadline: Deadline::since(started, server, held),
+            read: None,
         })
     }
 }
@@ -189,8 +194,7 @@ pub(super) struct Released {
 #[utoipa::path(post, path = "/v1/leases", tag = "leases", operation_id = "acquire_lease", request_body = NewLease,
     params(("Redfence-Waiter" = Option<String>, Header, max_length = 64, description = "A unique value that names this \
         wait. If `wait_ms` ends first, the same request within 2 s to the same server keeps its place in the queue."),
-        ("after_priority" = Option<String>, Query, description = "The key that the lock is to update. While another update has its priority, the request fails at once as `contended`, with the `reason` `priority`"),
-        ("priority_holder" = Option<String>, Query, description = "The `holder` of such a refusal. Only that update's priority then counts"),
+        LockedUpdate,
     ), responses(
     (status = 201, description = "The lock is held", body = Lease),
     (status = 409, description = "`contended`: the lock is held, or no permit is available. `permits_mismatch`: the semaphore is in use with a different number of permits", body = ProblemDocument, content_type = "application/problem+json"),
@@ -201,21 +205,27 @@ pub(super) struct Released {
 pub(super) async fn create(
     State(server): StateExtractor,
     client: Client,
+    Query(update): Query<LockedUpdate>,
     headers: HeaderMap,
     Json(request): Json<NewLease>,
 ) -> Result<(StatusCode, Json<Lease>), Problem> {
     let started = server.clock.now();
     let mut target = server.lock_target(&client, &request.resource)?;
     target.kind = kind(&request)?;
+    if update.read.is_some() && target.kind != LeaseKind::Lock {
+        return Err(Problem::invalid("read: give it without mode and permits"));
+    }
     let is_leader = target.kind == LeaseKind::Leader;
     let holder =
         if is_leader { request.value.unwrap_or_default() } else { Holder::label(request.holder, &client) };
     let limits = if is_leader { Limits { hold: server.limits.term, ..server.limits } } else { server.limits };
     let options = checked_options(holder, request.ttl_ms, request.max_hold_ms, limits)?;
-    let held = acquire(&server, &target, options, request.wait_ms, &headers).await?;
-    // Nothing is awaited before the response. If the client has disconnected, its lock expires within one
-    // TTL.
-    let lease = Lease::of(held.first().ok_or_else(no_token)?, &target, started, &server)?;
+    let acquiring = acquire(&server, &target, options, request.wait_ms, &headers);
+    let held = update.acquire(&server, &client, acquiring).await?;
+    // If the client disconnects from now on, its lock expires within one TTL.
+    let held = held.first().ok_or_else(no_token)?;
+    let read = update.read(&server, &client, held).await;
+    let lease = Lease { read, ..Lease::of(held, &target, started, &server)? };
     Ok((StatusCode::CREATED, Json(lease)))
 }
 

@@ -179,8 +179,9 @@ pub(super) async fn read(
     client: Client,
     Path(resource): Path<String>,
 ) -> Result<Json<Lock>, Problem> {
-    let (overview, nodes) =
-        server.lock_target(&client, &resource)?.inspect().await.map_err(Problem::invalid)?;
+    let target = server.lock_target(&client, &resource)?;
+    server.releases.await_begun(|lock_name| lock_name == resource).await;
+    let (overview, nodes) = target.inspect().await.map_err(Problem::invalid)?;
     let lock = Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect());
     let (agent, holder) = agent_and_holder(server.leases.label(&resource, &overview).as_deref());
     Ok(Json(Lock { holder, agent, readers: server.readers(&resource, &overview).await, ..lock }))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use redfence::memory::{Entry, Fetch, Read, StoreError, UpdateError};
 use serde::Serialize;
@@ -18,7 +18,7 @@ use super::schemas::RawValue;
 use super::writes::{IDEMPOTENCY_KEY, Submitted, attempt_of, conclusive, fenced, submit, submit_guarded};
 use crate::serve::blob::Blob;
 use crate::serve::buffers::MAX_UNCOUNTED_BYTES;
-use crate::serve::headers::{number_header, requested_wait, single_header};
+use crate::serve::headers::{flag_header, number_header, requested_wait, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState, StateExtractor};
@@ -34,6 +34,9 @@ use crate::service::write::WriteOutcome;
 
 /// On a read under a lease, makes optimistic writers wait.
 const RESERVE_HEADER: &str = "redfence-reserve";
+
+/// On a write, releases its lock once it is applied. The response repeats it if the client need not do that.
+const RELEASE_HEADER: &str = "redfence-release";
 
 /// On a write without a condition, the version that it must still find.
 pub(super) const READ_VERSION_HEADER: &str = "Redfence-Read-Version";
@@ -110,6 +113,7 @@ pub(super) async fn read(
         ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
+        ("redfence-release" = Option<bool>, Header, description = "Releases the lock in `Redfence-Lease` if the write is applied. Unless the response repeats this header, release it yourself"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -139,6 +143,7 @@ pub(super) async fn write(
         ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
+        ("redfence-release" = Option<bool>, Header, description = "Releases the lock in `Redfence-Lease` if the write is applied. Unless the response repeats this header, release it yourself"),
     ), responses(
     (status = 200, description = "The value was deleted", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -241,6 +246,7 @@ pub(super) async fn write_value(
         }
         attempt.extend(guards.attempt());
     }
+    let released_lease = lease_to_release(headers)?;
     let write = writer.write(&operation_id, &attempt, condition, content);
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
@@ -253,7 +259,8 @@ pub(super) async fn write_value(
         Some(guards) => Box::pin(submit_guarded(server, client, headers, &write, guards)).await,
         None => submit(server, client, headers, &write).await,
     };
-    let response = match submitted {
+    let is_applied = matches!(submitted, Ok(Submitted::Answered(WriteOutcome::Applied { .. })));
+    let mut response = match submitted {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),
         Ok(Submitted::Inconclusive(problem)) => return Err(problem),
@@ -265,7 +272,23 @@ pub(super) async fn write_value(
         }
         Err(error) => return Err(store_problem(&error)),
     };
+    if is_applied
+        && let Some(id) = released_lease
+        && server.releases.begin(id, client).await
+    {
+        response.headers_mut().insert(RELEASE_HEADER, HeaderValue::from_static("true"));
+    }
     Ok(conclusive(server, response))
+}
+
+fn lease_to_release(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
+    if !flag_header(headers, RELEASE_HEADER)? {
+        return Ok(None);
+    }
+    match LeaseHeader::parse(headers)?.lock {
+        None => Err(Problem::invalid("Redfence-Release: send it with a lock's lease in Redfence-Lease")),
+        id => Ok(id),
+    }
 }
 
 async fn outcome_response(

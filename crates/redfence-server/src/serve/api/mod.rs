@@ -12,6 +12,7 @@ mod guards;
 mod health;
 mod leaders;
 mod leases;
+mod locked_update;
 mod locks;
 mod memory;
 mod overview;
@@ -29,29 +30,19 @@ mod turns;
 mod writes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::http::{StatusCode, header};
+use axum::middleware::from_fn_with_state;
 use axum::routing::get;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::access::{authenticate, check_host};
-use super::admission::admit;
-use super::buffers::close_if_unread;
-use super::observe::observe;
-use super::problem::{Problem, rejection_as_problem};
-use super::state::{ServerState, StateExtractor};
-
-/// The time limit of a request, including its upload. It covers the maximum wait and the nodes' replies.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+use super::middleware::{self, Audience};
+use super::state::ServerState;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -86,7 +77,6 @@ impl Modify for Bearer {
 
 /// Builds the router with all routes and middleware.
 pub(super) fn app(server: &Arc<ServerState>) -> Router {
-    let state = || Arc::clone(server);
     let (api, mut document) = OpenApiRouter::with_openapi(Document::openapi())
         .routes(routes!(leases::create))
         .routes(routes!(batches::create))
@@ -125,10 +115,6 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .split_for_parts();
     #[cfg(feature = "mcp")]
     let api = api.route("/mcp", tools::route(server));
-    // Authenticate before `admit` (the last layer runs first), so that only known clients use up capacity.
-    let api = api
-        .route_layer(from_fn_with_state(state(), admit))
-        .route_layer(from_fn_with_state(server.access.clone(), authenticate));
     let (probes, probes_document) = OpenApiRouter::new()
         .routes(routes!(health::alive))
         .routes(routes!(health::ready))
@@ -139,33 +125,11 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
     schemas::adjust(&mut document);
     let document = Bytes::from(document.to_pretty_json().unwrap_or_default() + "\n");
     let openapi_route = get(|| async move { ([(header::CONTENT_TYPE, "application/json")], document) });
-    api.route("/openapi.json", openapi_route)
-        .merge(overview::page())
-        .layer(from_fn_with_state(Arc::clone(&server.hosts), check_host))
-        // Probes skip the host check, because an orchestrator may use any host name.
-        .merge(probes.route_layer(from_fn_with_state(state(), admit)))
-        // `admit` limits bodies.
-        .layer(DefaultBodyLimit::disable())
-        .layer(from_fn_with_state(state(), respond))
-        .layer(from_fn_with_state(server.telemetry.clone(), observe))
-        .with_state(state())
-}
-
-/// What applies to every request. It is one layer, because each layer copies all those below it for each request.
-async fn respond(State(server): StateExtractor, request: Request, next: Next) -> Response {
-    let mut response = close_if_unread(request, |request| within_timeout(request, next)).await;
-    // This tells a load balancer which leases to route to this server.
-    if let Ok(server_id) = HeaderValue::from_str(&server.leases.server_id) {
-        response.headers_mut().insert("redfence-server", server_id);
-    }
-    response
-}
-
-/// Enforces [`REQUEST_TIMEOUT`].
-async fn within_timeout(request: Request, next: Next) -> Response {
-    let Ok(response) = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await else {
-        let detail = "the request took too long; it may have been applied";
-        return Problem::new(StatusCode::REQUEST_TIMEOUT, "too_slow", detail).into_response();
-    };
-    rejection_as_problem(response).await
+    let pages = overview::page().route("/openapi.json", openapi_route).fallback(StatusCode::NOT_FOUND);
+    let layer = |audience| from_fn_with_state((Arc::clone(server), audience), middleware::handle);
+    pages
+        .layer(layer(Audience::Browser))
+        .merge(api.route_layer(layer(Audience::Client)))
+        .merge(probes.route_layer(layer(Audience::Orchestrator)))
+        .with_state(Arc::clone(server))
 }

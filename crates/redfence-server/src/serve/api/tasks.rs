@@ -15,6 +15,7 @@ use super::durations::millis;
 use super::memory;
 use super::recipes::{MutationHeaders, Unconditional, admitted_wait, key_reused};
 use crate::serve::blob::Blob;
+use crate::serve::buffers::MAX_UNCOUNTED_BYTES;
 use crate::serve::claim::ClaimId;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::StateExtractor;
@@ -331,10 +332,18 @@ pub(super) async fn claim(
     Ok(match claimed {
         Some(recipes::Claimed { claim, attempt, waited, is_payload_gone, .. }) => {
             let recipes::Claim { task, payload, number } = claim;
-            let payload = if is_payload_gone { None } else { Some(payload.into()) };
+            let is_small = payload.len() <= MAX_UNCOUNTED_BYTES;
             let elapsed_ms = wait_ms.map(|_| millis(waited));
             let lease_id = lease.then(|| ClaimId::new(&name, &task, number, claim_ms).encode());
-            Json(Claimed { task, payload, number, attempt, lease_id, elapsed_ms }).into_response()
+            let encode = move || {
+                let payload = if is_payload_gone { None } else { Some(payload.into()) };
+                Json(Claimed { task, payload, number, attempt, lease_id, elapsed_ms }).into_response()
+            };
+            if is_small {
+                return Ok(encode());
+            }
+            // This call may be running beside the heartbeats, which the encoding would delay.
+            server.workers.run(async move { encode() }).await.ok_or_else(Problem::aborted)?
         }
         None => StatusCode::NO_CONTENT.into_response(),
     })
