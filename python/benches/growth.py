@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import redis
-from peers import redis_server
+from servers import redis_server
 
 import redfence
 
