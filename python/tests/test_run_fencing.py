@@ -69,7 +69,9 @@ def test_every_exclusive_run_protects_what_it_has_read(command, key, options, pr
     assert finish(command("memory", "get", "count"))[1].strip() == ("100" if is_protected else "1")
 
 
-@pytest.mark.parametrize(("prefix", "code"), [("", 79), ("unset REDFENCE_NODES; ", 0), ("REDFENCE_NAMESPACE=other: ", 0)])
+@pytest.mark.parametrize(
+    ("prefix", "code"), [("", 79), ("unset REDFENCE_NODES; ", 0), ("REDFENCE_NAMESPACE=other: ", 0)]
+)
 def test_only_a_run_of_the_same_lock_service_sends_its_token(command, key, prefix, code):
     script = f'echo read; read go; {prefix}"$BIN" memory put count 1; echo $?'
     first = paused(command, "run", key, "--ttl=5m", "--on-lost=ignore", "--", "sh", "-c", script)
@@ -86,7 +88,7 @@ inner() { "$BIN" run "$REDFENCE_RESOURCE/inner" -- env -u REDFENCE_NODES "$BIN" 
 """
 SCRIPTS = {
     "writes build on each other": ("memory get count; memory put count 1; memory put count 2", 0, "2"),
-    "a change after a write": ("memory get count; memory put count 1; rival put count 100; memory put count 2", 79, "100"),
+    "a later change": ("memory get count; memory put count 1; rival put count 100; memory put count 2", 79, "100"),
     "a second read": ("memory get count; rival put count 100; memory get count; memory put count 101", 0, "101"),
     "a refusal repeats": ("memory get count; rival put count 100; memory put count 1; memory put count 1", 79, "100"),
     "an unread key": ("memory put count 1; rival put count 100; memory put count 2", 0, "2"),

@@ -9,6 +9,7 @@ from support import done, elsewhere, entered
 
 import redfence
 from redfence._sync import guards
+from redfence._sync.transport import path
 
 pytestmark = pytest.mark.anyio
 
@@ -146,3 +147,17 @@ def test_the_clock_checks_the_locks_that_a_request_has_no_room_for(flaky, proxy,
         proxy.once("PUT /v1/memory/", pause)
         flaky.memory.write(key, "late")
     assert rf.memory.get(key) == "successor"
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+def test_a_read_that_only_the_server_has_recorded_refuses_the_write_at_once(rf, other_server, key, is_local):
+    queue = rf.tasks(key)
+    queue.add("task")
+    claim = queue.claim("worker")
+    rf.memory.write(key, 1, lease=())
+    rf.transport.call("GET", path("memory", key), headers=claim._header())
+    elsewhere(rf.memory.write, key, 100)
+    with (rf if is_local else other_server).lock(f"{key}/guard"), pytest.raises(redfence.Fenced, match="has changed"):
+        rf.memory.write(key, 2, lease=claim)
+    claim.complete()
+    assert rf.memory.get(key) == 100

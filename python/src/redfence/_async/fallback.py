@@ -18,7 +18,7 @@ from .._memory.fencing import Leases, each, lock_name
 from .._memory.patience import Patience
 from .._runtime.deadline import now
 from ..errors import Busy, RedfenceError
-from .key_locks import AsyncPriorityWait, AsyncReservationWait, update_lock
+from .key_locks import AsyncPriorityWait, AsyncReservationWait, Priority, update_lock
 from .leases import AsyncLease
 from .turn import AsyncTurn
 from .values import AsyncValues
@@ -129,10 +129,10 @@ class AsyncFallback:
         def left() -> float:
             return max(0.0, until - now())
 
-        async def lock(name: str, query: str) -> None:
+        async def lock(name: str, priority: Priority | None) -> None:
             # Only a holder is waited for, and not a lock service that fails.
             try:
-                lease = await update_lock(self._client, name, 0, leases, query).acquire(expire_if_dropped=True)
+                lease = await update_lock(self._client, name, 0, leases, priority).acquire(expire_if_dropped=True)
             except Busy as busy:
                 if busy.problem.get("reason") == "priority":
                     raise
@@ -147,7 +147,7 @@ class AsyncFallback:
             if wait > 0 and left() == 0:
                 raise Busy(f"it has yet to ask for {name!r}")
             if not yields:
-                await lock(name, "")
+                await lock(name, None)
             elif not await self._priorities.then(partial(lock, name), key, left):
                 raise Busy(f"another update still has the priority of {key!r}")
 

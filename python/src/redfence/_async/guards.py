@@ -21,19 +21,19 @@ Send = Callable[[dict[str, str]], Awaitable[int]]
 async def send_guarded(transport: AsyncTransport, call: Call, key: str, guard: Guard, send: Send) -> int:
     """Returns the version that the write has created."""
     if guard.handed is None:
-        return await _send_while_held(transport, key, guard.locks, send)
+        return await _send_while_held(transport, call, key, guard.locks, send)
     try:
         version = await send({"redfence-guard-version": str(guard.handed.version)})
     except Conflict as conflict:
         # If the reader's locks are unknown, any lease of the process may have been one of them.
         if not guard.locks and call.has_lost_since(guard.handed.time):
             raise call.refusal(key, conflict) from None
-        version = await _send_while_held(transport, key, guard.locks, send)
+        version = await _send_while_held(transport, call, key, guard.locks, send)
     call.note_guarded_write(key)
     return version
 
 
-async def _send_while_held(transport: AsyncTransport, key: str, locks: list[Grant], send: Send) -> int:
+async def _send_while_held(transport: AsyncTransport, call: Call, key: str, locks: list[Grant], send: Send) -> int:
     """The server checks its own locks in the same request. For any others, the client states a version."""
     consequence = f"{key!r} was not written"
     local = _checked_by(transport.endpoint.identity, locks[:MAX_GUARDS])
@@ -54,6 +54,9 @@ async def _send_while_held(transport: AsyncTransport, key: str, locks: list[Gran
                 raise
             _stop_unless_released(local.pop(loss.problem["guard"]), loss.reason, consequence)
         except Conflict as conflict:
+            # The server's record of a claim's read has refused the write, and another version would not change that.
+            if not others or conflict.version == version:
+                raise call.refusal(key, conflict) from None
             # Each conflict is another writer's success, so frequent writers could go on winning.
             if now() > until:
                 raise _overtaken(key, conflict) from None

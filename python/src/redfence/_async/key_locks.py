@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
-from urllib.parse import urlencode
 
 from .._memory.fencing import Leases, each, lock_name
 from ..errors import Busy, Conflict, RedfenceError
@@ -18,12 +17,20 @@ from .waiting import sleep
 FIRST_PAUSE = 0.002
 MAX_PAUSE = 0.25
 
+# The query with which an acquisition yields to a key's priority.
+Priority = Mapping[str, str]
+
 
 def update_lock(
-    client: AsyncClientLike, name: str, wait: float | None, leases: Leases | None, query: str = ""
+    client: AsyncClientLike,
+    name: str,
+    wait: float | None,
+    leases: Leases | None,
+    priority: Priority | None = None,
+    read: str | None = None,
 ) -> AsyncLock:
-    """A lock for an update under these leases."""
-    return AsyncInternalLock(client, name, wait=wait, ttl=10, leases=each(leases), query=query)
+    """A lock for an update under these leases. Its acquisition can also `read` and reserve a key."""
+    return AsyncInternalLock(client, name, wait=wait, ttl=10, leases=each(leases), priority=priority, read=read)
 
 
 class AsyncPriorityWait:
@@ -32,7 +39,7 @@ class AsyncPriorityWait:
     def __init__(self) -> None:
         self._found: dict[str, str] = {}
 
-    async def then(self, lock: Callable[[str], Awaitable[None]], key: str, left: Callable[[], float]) -> bool:
+    async def then(self, lock: Callable[[Priority], Awaitable[None]], key: str, left: Callable[[], float]) -> bool:
         """Calls `lock` with the query of its acquisition until no priority refuses it, or no time is `left`."""
         pause = FIRST_PAUSE
         while left() > 0:
@@ -40,7 +47,7 @@ class AsyncPriorityWait:
             if key in self._found:
                 query["priority_holder"] = self._found[key]
             try:
-                await lock(f"?{urlencode(query)}")
+                await lock(query)
                 return True
             except Busy as busy:
                 if busy.problem.get("reason") != "priority":

@@ -95,10 +95,14 @@ class AsyncTurn:
 
     def reserving(self, key: str, lease_headers: dict[str, str]) -> dict[str, str]:
         """The headers of a read that reserves the key for the rest of the call."""
+        self.note_reserved(key, lease_headers)
+        return {**lease_headers, "redfence-reserve": "true", "redfence-renews": "true"}
+
+    def note_reserved(self, key: str, lease_headers: dict[str, str]) -> None:
+        """Renews the key's reservation under this lease for the rest of the call."""
         self._add(key)
         self.held.headers = self._identity | lease_headers
         self._transport.heartbeats.get().renew(self.held, math.inf)
-        return {**lease_headers, "redfence-reserve": "true", "redfence-renews": "true"}
 
     @contextmanager
     def writing(self) -> Iterator[TurnHeaders]:

@@ -20,7 +20,7 @@ from .._memory.fencing import Leases, each, lock_name
 from .._memory.patience import Patience
 from .._runtime.deadline import now
 from ..errors import Busy, RedfenceError
-from .key_locks import PriorityWait, ReservationWait, update_lock
+from .key_locks import Priority, PriorityWait, ReservationWait, update_lock
 from .leases import Lease
 from .turn import Turn
 from .values import Values
@@ -131,10 +131,10 @@ class Fallback:
         def left() -> float:
             return max(0.0, until - now())
 
-        def lock(name: str, query: str) -> None:
+        def lock(name: str, priority: Priority | None) -> None:
             # Only a holder is waited for, and not a lock service that fails.
             try:
-                lease = update_lock(self._client, name, 0, leases, query).acquire(expire_if_dropped=True)
+                lease = update_lock(self._client, name, 0, leases, priority).acquire(expire_if_dropped=True)
             except Busy as busy:
                 if busy.problem.get("reason") == "priority":
                     raise
@@ -149,7 +149,7 @@ class Fallback:
             if wait > 0 and left() == 0:
                 raise Busy(f"it has yet to ask for {name!r}")
             if not yields:
-                lock(name, "")
+                lock(name, None)
             elif not self._priorities.then(partial(lock, name), key, left):
                 raise Busy(f"another update still has the priority of {key!r}")
 

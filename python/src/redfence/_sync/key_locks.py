@@ -4,9 +4,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
-from urllib.parse import urlencode
 
 from .._memory.fencing import Leases, each, lock_name
 from ..errors import Busy, Conflict, RedfenceError
@@ -20,12 +19,20 @@ from .waiting import sleep
 FIRST_PAUSE = 0.002
 MAX_PAUSE = 0.25
 
+# The query with which an acquisition yields to a key's priority.
+Priority = Mapping[str, str]
+
 
 def update_lock(
-    client: ClientLike, name: str, wait: float | None, leases: Leases | None, query: str = ""
+    client: ClientLike,
+    name: str,
+    wait: float | None,
+    leases: Leases | None,
+    priority: Priority | None = None,
+    read: str | None = None,
 ) -> Lock:
-    """A lock for an update under these leases."""
-    return InternalLock(client, name, wait=wait, ttl=10, leases=each(leases), query=query)
+    """A lock for an update under these leases. Its acquisition can also `read` and reserve a key."""
+    return InternalLock(client, name, wait=wait, ttl=10, leases=each(leases), priority=priority, read=read)
 
 
 class PriorityWait:
@@ -34,7 +41,7 @@ class PriorityWait:
     def __init__(self) -> None:
         self._found: dict[str, str] = {}
 
-    def then(self, lock: Callable[[str], None], key: str, left: Callable[[], float]) -> bool:
+    def then(self, lock: Callable[[Priority], None], key: str, left: Callable[[], float]) -> bool:
         """Calls `lock` with the query of its acquisition until no priority refuses it, or no time is `left`."""
         pause = FIRST_PAUSE
         while left() > 0:
@@ -42,7 +49,7 @@ class PriorityWait:
             if key in self._found:
                 query["priority_holder"] = self._found[key]
             try:
-                lock(f"?{urlencode(query)}")
+                lock(query)
                 return True
             except Busy as busy:
                 if busy.problem.get("reason") != "priority":
