@@ -38,6 +38,31 @@ struct Unawaited {
     ended: CancellationToken,
 }
 
+/// Leases whose IDs no response has carried yet. Nobody else can release them, so dropping this does.
+pub(super) struct Undelivered {
+    releases: Arc<Releases>,
+    leases: Vec<ClientLease>,
+}
+
+impl Undelivered {
+    pub(super) fn first(&self) -> Option<&ClientLease> {
+        self.leases.first()
+    }
+
+    /// Leaves them to the client.
+    pub(super) fn deliver(mut self) {
+        self.leases.clear();
+    }
+}
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        for lease in self.leases.drain(..) {
+            self.releases.begin_for(lease);
+        }
+    }
+}
+
 impl Releases {
     pub(super) fn new(leases: ClientLeases, max_ttl: Duration) -> Arc<Self> {
         Arc::new(Self { leases, max_ttl, pending: Mutex::default(), unawaited: Mutex::default() })
@@ -57,7 +82,17 @@ impl Releases {
     /// Begins a release, and does not wait for the nodes. Returns false if the client must release the lease itself.
     pub(super) async fn begin(self: &Arc<Self>, id: &str, client: &Client) -> bool {
         let Ok(lease) = self.leases.find(id, client, Lookup::Unverified).await else { return false };
-        let id = id.to_owned();
+        self.begin_for(lease);
+        true
+    }
+
+    /// Watches the leases of a request that still awaits something after their grant.
+    pub(super) fn undelivered(self: &Arc<Self>, leases: Vec<ClientLease>) -> Undelivered {
+        Undelivered { releases: Arc::clone(self), leases }
+    }
+
+    fn begin_for(self: &Arc<Self>, lease: ClientLease) {
+        let id = lease.id().to_owned();
         let ended = CancellationToken::new();
         let unawaited = Unawaited { lock_name: lease.lock_name().to_owned(), ended: ended.clone() };
         self.unawaited().insert(id.clone(), unawaited);
@@ -68,7 +103,6 @@ impl Releases {
             releases.unawaited().remove(&id);
         };
         tokio::spawn(releasing.in_current_span());
-        true
     }
 
     /// Waits for the releases that have [begun](Self::begin) by now, of the locks that `concerns` accepts. Their clients

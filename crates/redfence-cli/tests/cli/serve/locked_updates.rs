@@ -15,9 +15,9 @@ fn acquire_and_read(daemon: &Daemon, headers: &[Header<'_>], query: &str) -> Val
 
 /// Returns the status, and whether the response says that the lock is released.
 fn write(daemon: &Daemon, lease: &Value, version: &str, name: &str) -> (u16, bool) {
-    let lease = (LEASE, lease["lease_id"].as_str().unwrap());
+    let lease = (LEASE, lease["lease_id"].as_str().expect("an ID"));
     let headers = [lease, RELEASE, ("if-match", version), ("idempotency-key", name)];
-    let response = daemon.response("PUT", "/v1/memory/k", &headers, b"new").unwrap();
+    let response = daemon.response("PUT", "/v1/memory/k", &headers, b"new").expect("a response");
     (response.status().as_u16(), response.headers().contains_key(RELEASE.0))
 }
 

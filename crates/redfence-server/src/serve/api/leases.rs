@@ -221,11 +221,12 @@ pub(super) async fn create(
     let limits = if is_leader { Limits { hold: server.limits.term, ..server.limits } } else { server.limits };
     let options = checked_options(holder, request.ttl_ms, request.max_hold_ms, limits)?;
     let acquiring = acquire(&server, &target, options, request.wait_ms, &headers);
-    let held = update.acquire(&server, &client, acquiring).await?;
-    // If the client disconnects from now on, its lock expires within one TTL.
-    let held = held.first().ok_or_else(no_token)?;
+    let granted = update.acquire(&server, &client, acquiring).await?;
+    let held = granted.first().ok_or_else(no_token)?;
     let read = update.read(&server, &client, held).await;
     let lease = Lease { read, ..Lease::of(held, &target, started, &server)? };
+    // If the client disconnects from now on, its lock expires within one TTL.
+    granted.deliver();
     Ok((StatusCode::CREATED, Json(lease)))
 }
 

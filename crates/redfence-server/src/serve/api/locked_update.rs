@@ -13,6 +13,7 @@ use super::memory::lease_lost;
 use crate::serve::blob::Blob;
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::Problem;
+use crate::serve::release::Undelivered;
 use crate::serve::state::{LEASE_HEADER, ServerState};
 use crate::service::client::{Client, Right};
 use crate::service::digest::hex_digest;
@@ -32,7 +33,7 @@ pub(super) struct LockedUpdate {
     after_priority: Option<String>,
     /// The `holder` of such a refusal. Only that update's priority then counts
     priority_holder: Option<String>,
-    /// A key to read under the new lease, as with `Redfence-Reserve` and `Redfence-Renews`. Only for a plain lock
+    /// A key to read under the new lease, as with `Redfence-Reserve` and `Redfence-Renews`. Only for a plain lock. Send the write with `If-Match`
     pub(super) read: Option<String>,
 }
 
@@ -53,7 +54,8 @@ impl LockedUpdate {
         server: &Arc<ServerState>,
         client: &Client,
         acquiring: impl Future<Output = Result<Vec<ClientLease>, Problem>>,
-    ) -> Result<Vec<ClientLease>, Problem> {
+    ) -> Result<Undelivered, Problem> {
+        let acquiring = async { Ok(server.releases.undelivered(acquiring.await?)) };
         let Some(key) = &self.after_priority else { return acquiring.await };
         let mut acquiring = Box::pin(acquiring);
         let mut lookup = Box::pin(self.check_priority(server, client, key));
@@ -66,12 +68,7 @@ impl LockedUpdate {
                 return acquiring.await;
             }
         };
-        if let Err(refusal) = lookup.await {
-            for lease in acquired.unwrap_or_default() {
-                lease.release().await;
-            }
-            return Err(refusal);
-        }
+        lookup.await?;
         acquired
     }
 
