@@ -81,7 +81,9 @@ impl<'a> Write<'a, OneValue<'a>> {
         {
             return Ok(GuardedOutcome::Unconfirmed(error));
         }
-        let written = self.make_final(written, checked_version).await?;
+        // Under a claim, a later copy may find a record of a read, and state that version instead.
+        let fixed_version = checked_version.filter(|_| self.reads.reads.claim.is_none());
+        let written = self.make_final(written, fixed_version).await?;
         self.finish(author, &puts, 0, written).await.map(GuardedOutcome::Answered)
     }
 

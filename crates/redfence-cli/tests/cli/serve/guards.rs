@@ -154,6 +154,21 @@ fn the_read_of_a_claim_takes_precedence() {
 }
 
 #[test]
+fn a_refused_copy_stays_refused_after_its_claim_has_read_the_key() {
+    let daemon = Daemon::start(&[]);
+    let claim = claim(&daemon);
+    let headers = [(LEASE, claim.as_str()), (GUARD_VERSION, "0"), (NAME, "delayed")];
+    daemon.put("k", &[], b"successor").expect(200);
+    daemon.put("k", &headers, b"late").expect_problem(412, "conflict");
+    daemon.read("k", &headers[..1]).expect(200);
+    daemon.put("k", &headers, b"late").expect_problem(412, "conflict");
+    assert_eq!(daemon.read("k", &[]).version, Some(1));
+
+    let confirmed = [headers[0], (GUARD_VERSION, "1"), headers[2]];
+    daemon.put("k", &confirmed, b"late").expect(200);
+}
+
+#[test]
 fn guards_are_honored_or_refused() {
     let daemon = Daemon::start(&[]);
     let lease = daemon.lease("r", 120_000);
