@@ -3,6 +3,7 @@
 //! Each command is a process of its own, so each run keeps them in its directory, in one file for each store and key.
 //! A read counts in every enclosing run, and a write states the version of the nearest run that has one.
 
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
@@ -57,6 +58,7 @@ impl RunReads {
         for folder in &self.folders {
             let folder =
                 folder.as_deref().ok_or_else(|| unusable(io::Error::other("the run has no directory")))?;
+            let _lock = lock(folder).map_err(unusable)?;
             let file = self.file(folder, key);
             let mut read = load(&file).map_err(unusable)?.unwrap_or(ReadVersion::new(version, rank));
             read.note_read(version, rank);
@@ -90,6 +92,7 @@ impl RunReads {
     /// Changes the records that exist. One that stays as it was refuses writes until the key is read again.
     fn change(&self, key: &str, change: impl Fn(&mut ReadVersion)) {
         for folder in self.folders.iter().flatten() {
+            let Ok(_lock) = lock(folder) else { continue };
             let file = self.file(folder, key);
             if let Ok(Some(mut read)) = load(&file) {
                 change(&mut read);
@@ -103,6 +106,13 @@ impl RunReads {
         let name: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
         folder.join(format!("read-{name}.json"))
     }
+}
+
+/// Makes parallel commands change a run's records one at a time, so that a hit cannot replace a `get`.
+fn lock(folder: &Path) -> io::Result<File> {
+    let file = File::options().create(true).truncate(false).write(true).open(folder.join("reads.lock"))?;
+    file.lock()?;
+    Ok(file)
 }
 
 fn load(file: &Path) -> io::Result<Option<ReadVersion>> {
@@ -127,4 +137,23 @@ fn unusable(error: io::Error) -> Failure {
         "give the run a writable TMPDIR, and keep its user for this command; to read and write without that protection, \
          use env -u REDFENCE_ENCLOSING_FENCES",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parallel_commands_lose_no_change_of_a_record() {
+        let folder = tempfile::tempdir().unwrap();
+        let reads = RunReads { folders: vec![Some(folder.path().to_owned())], store: Vec::new() };
+        assert!(reads.note_read("k", 0, Rank::Plain).is_ok());
+        let advance = || reads.change("k", |read| read.note_write(read.version() + 1));
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| (0..50).for_each(|_| advance()));
+            }
+        });
+        assert!(matches!(reads.version("k"), Ok(Some(400))));
+    }
 }

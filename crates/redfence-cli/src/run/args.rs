@@ -154,7 +154,8 @@ The command finds these variables in its environment:
 Signals are passed on to the command; a second Ctrl-C kills it.
 
 The exit code is that of the command, 128 + n if signal n terminated it, 126 if it cannot be
-executed, 127 if it was not found, and 79 if the lock ended before the command did.
+executed, 127 if it was not found, and 79 if the lock ended before the command did. A refused
+`redfence memory put` in the command exits with 79 too.
 
 Examples:
   redfence run backup --nowait -- /usr/local/bin/backup --full
