@@ -1,11 +1,15 @@
 """A locked update takes two requests: the acquisition also reads, and the write also releases."""
 
+import asyncio
 import json
 import re
 
 import pytest
 from proxy import response
+from support import eventually
 from test_updates import asynchronous, blocking, increment
+
+from redfence._sync.transport import path
 
 
 @pytest.fixture(params=[blocking, asynchronous])
@@ -55,6 +59,35 @@ def test_a_resent_write_has_one_effect(rf, flaky, proxy, key, update):
     proxy.lose_response("PUT /v1/memory", lambda: successors.append(rf.lock(key, ttl=300).acquire()))
     assert update(flaky, key, increment, lock=True) == 1
     assert (rf.memory.read(key).version, successors[0].release()) == (1, "released")
+
+
+def test_a_heartbeat_that_finds_the_lock_released_does_not_hide_the_result(rf, flaky, proxy, key, update):
+    def after_a_heartbeat(forward):
+        [tenure] = flaky.transport.heartbeats.get().tenures
+        answer = forward()
+        # After a renewal of the reservation, the update has a further request to make.
+        proxy.once("/v1/turns", lambda forward: forward())
+        eventually(lambda: tenure.ended() and not proxy.rules)
+        return answer
+
+    proxy.once("PUT /v1/memory", after_a_heartbeat)
+    assert (update(flaky, key, increment, lock=True), rf.memory.get(key)) == (1, 1)
+
+
+def test_an_acquisition_that_is_cancelled_during_its_read_frees_the_lock(rf, key):
+    async def cancel():
+        task = asyncio.create_task(rf.asynchronous.memory.update(key, lambda _: asyncio.Future(), lock=True))
+        while not await rf.asynchronous.locked(key):
+            pass
+        task.cancel()
+        await asyncio.wait([task])
+
+    rf.memory.write(key, 0)
+    # The server's read waits for this turn.
+    rf.transport.call("GET", path("memory", key), headers={"redfence-turn": "other"})
+    asyncio.run(cancel())
+    # The update's TTL is 10 s.
+    assert rf.lock(key, wait=8).acquire().release() == "released"
 
 
 def test_a_conflict_keeps_the_lock_and_reads_again(rf, flaky, key, update):
