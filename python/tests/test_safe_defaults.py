@@ -163,3 +163,8 @@ def test_a_file_that_is_being_saved_is_not_replaced(rf, tmp_path, monkeypatch):
         [only] = saving
         only.write("saved")
     assert rf.update_file(file, lambda text: text + "!") == "saved!"
+
+
+def test_a_ttl_of_zero_is_refused_with_the_way_to_clear_an_expiry(rf, key):
+    with pytest.raises(redfence.Rejected, match="math.inf"):
+        rf.memory.write(key, 1, ttl=0)

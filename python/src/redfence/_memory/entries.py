@@ -85,6 +85,8 @@ def attributes(embedding: Embedding | None, ttl: float | None) -> dict[str, Any]
         fields["embeddings"] = [vector(row) for row in ([rows] if single else rows)]
     if ttl is not None:
         fields["ttl_ms"] = None if ttl == math.inf else milliseconds("ttl", ttl)
+        if fields["ttl_ms"] == 0:
+            raise Rejected("ttl must be at least 0.001 seconds, or math.inf for a value that never expires")
     return fields
 
 
