@@ -1,5 +1,5 @@
 //! Stores with schema 2 open without a migration, and keep everything that this schema added. The same holds
-//! for an imported export.
+//! for an imported export, and for a PostgreSQL store of 0.5.0 or earlier once its functions are replaced.
 //!
 //! An operation ID can expire after an hour, so the tests make each store appear freshly written.
 
@@ -9,8 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use redfence::FencingToken;
 use redfence::memory::recipes::{Budget, BudgetError, Claim, Reservation, TaskQueue};
 use redfence::memory::{
-    BackendId, Change, Committed, Entry, Fence, Fetch, Filter, Idempotency, KeyedWrite, Put, Query, Read,
-    SharedMemory, SqliteStore, Store, StoreOptions, StoreUrl, Written, dump, new_operation,
+    BackendId, Change, Committed, Entry, Fence, Fetch, Filter, Idempotency, KeyedWrite, PostgresStore, Put,
+    Query, Read, SharedMemory, SqliteStore, Store, StoreOptions, StoreUrl, Written, dump, new_operation,
 };
 use redfence_testing::{
     DEADLINE, PostgresServer, live, require_nothing, require_own_clock, require_pgvector, require_postgres,
@@ -99,6 +99,10 @@ async fn restore(fixture: Fixture, server: &PostgresServer, file: &str) -> Resul
     client.batch_execute(&std::fs::read_to_string(fixture.path(file))?).await?;
     if fixture.is_since_0_4_0() {
         client.batch_execute("UPDATE public.redfence_operation SET recorded = now()").await?;
+    }
+    // Older functions take no call under a lock until the owner has replaced them.
+    if !fixture.is_since_0_6_0() {
+        PostgresStore::open_within(&url, DEADLINE * 10).await?;
     }
     open(StoreUrl::Postgres(url)).await
 }

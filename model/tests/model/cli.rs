@@ -101,6 +101,7 @@ fn every_model_is_listed_checked_and_traced() {
         "priority-one-by-one",
         "fallback-unsorted",
         "read-version-not-advanced",
+        "guard-no-version",
         "task-charges-by-age",
         "embeddings-version-only",
         "file-no-fence",

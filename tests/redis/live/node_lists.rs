@@ -72,7 +72,7 @@ async fn a_node_of_another_cluster_is_named() {
     ours[1].kill();
     let error = locks.try_acquire(NAME).await.expect_err("one of each");
     assert_eq!(failed_nodes(&error, |error| matches!(error, NodeError::OtherCluster)).len(), 1, "{error}");
-    assert!(error.to_string().contains("remove it from the list"), "{error}");
+    assert!(error.to_string().contains("correct the list"), "{error}");
     assert!(ours[0].votes() && theirs[0].votes(), "nothing was changed");
 }
 

@@ -124,7 +124,7 @@ fn status_names_nodes_that_do_not_belong_together_and_the_next_step() {
     let mixed = [ours[0].url(), ours[1].url(), theirs[0].url()];
     let nodes = status(&mixed);
     assert_eq!((&nodes[0]["state"], &nodes[2]["state"]), (&"free".into(), &"refused".into()));
-    assert!(nodes[2]["error"].as_str().unwrap().contains("remove it from the list"), "{}", nodes[2]);
+    assert!(nodes[2]["error"].as_str().unwrap().contains("correct the list"), "{}", nodes[2]);
     redfence(&mixed, &["join"]).expect(78).expect_stderr("belongs to another cluster; nothing was changed");
 
     let five = [ours.urls(), theirs.urls()[..2].to_vec()].concat();
