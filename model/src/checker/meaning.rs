@@ -27,6 +27,10 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "own-embeddings" => "the embeddings of a value belong to its text",
         "no-lost-line" => "the file has every line that was acknowledged or that an editor has saved",
         "durable-lines" => "after a power cut, the file is whole and has every acknowledged line",
+        "durable-values" => "after a power cut, the store has every acknowledged value",
+        "durable-leases" => "a long or extended lease, or one with a minimum hold, survives a power cut",
+        "durable-endings" => "a power cut undoes no break, and no release of a lease that would survive it",
+        "log-opens" => "the log is refused only if a synced record is damaged",
         "whole-file" => "a reader never sees a partly written file",
         "no-late-write" => "an update that changes nothing fences the writers that have checked their leases",
         "no-temporary-left" => {

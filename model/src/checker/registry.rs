@@ -14,7 +14,7 @@ use crate::world::scenario::{self, similar};
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 22] = [
+    let models: [Vec<Entry>; 23] = [
         main,
         smaller::queue::scenarios::entries(),
         smaller::recovery::scenarios::entries(),
@@ -25,6 +25,7 @@ pub fn everything() -> Vec<Entry> {
         smaller::leadership::scenarios::entries(),
         smaller::failover::scenarios::entries(),
         smaller::servers::scenarios::entries(),
+        smaller::power_cut::scenarios::entries(),
         smaller::two_locks::scenarios::entries(),
         smaller::store_tokens::scenarios::entries(),
         smaller::store::scenarios::entries(),

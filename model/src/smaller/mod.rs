@@ -7,6 +7,7 @@
 //! | `fallback` | Starved updates that queue for the locks of their keys |
 //! | `files` | Writers that update one plain file |
 //! | `leadership` | The candidates and an observer of a leader election |
+//! | `power_cut` | A shared server that defers syncs, and loses power |
 //! | `priorities` | A slow update beside writers that never stop |
 //! | `queue` | The lock queue of etcd and ZooKeeper |
 //! | `read_versions` | Writes that state the version that they have read |
@@ -29,6 +30,7 @@ pub mod failover;
 pub(crate) mod fallback;
 pub mod files;
 pub mod leadership;
+pub(crate) mod power_cut;
 mod primitives;
 pub mod priorities;
 pub mod queue;

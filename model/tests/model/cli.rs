@@ -93,6 +93,7 @@ fn every_model_is_listed_checked_and_traced() {
         "leadership-trusts-grant",
         "failover-unseen",
         "servers-unidentified",
+        "power-unsynced-read",
         "two-locks-one-mark",
         "store-tokens-pause",
         "store-numbers-restart",

@@ -9,6 +9,7 @@
 //!
 //! This module reads no clock. The host that owns the store expires the keys.
 
+pub mod durability;
 mod entries;
 pub mod keys;
 pub mod lua;
