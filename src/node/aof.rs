@@ -7,6 +7,9 @@
 //!
 //! A request that changes only wait lists or labels needs no sync of its own. Losing a list affects the order of
 //! waiters, who enter it again, and a label only describes a holder. Neither affects mutual exclusion or tokens.
+//!
+//! The node of a shared server acknowledges some other records without a sync too (`R34`). Its log syncs each page
+//! before it begins the next, because a power cut could otherwise keep only the later one.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -20,6 +23,7 @@ use super::keyspace::Effect;
 use super::log_file::LogFile;
 use super::reply::{Reply, Resp};
 use super::request::RequestParser;
+use crate::proto::node::durability::pieces;
 use crate::proto::wait::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 
 /// A log is rewritten when it has grown by this much and has at least doubled.
@@ -43,6 +47,8 @@ pub(crate) struct Log {
     failure: OnceLock<io::Error>,
     /// The value of `written` when the file was opened or rewritten, and its length then.
     base: Mutex<(u64, u64)>,
+    /// Whether a holder may depend on a record that is not synced.
+    defers_syncs: bool,
 }
 
 impl Log {
@@ -77,7 +83,13 @@ impl Log {
             synced: Mutex::new(valid_len as u64),
             failure: OnceLock::new(),
             base: Mutex::new((valid_len as u64, valid_len as u64)),
+            defers_syncs: false,
         })
+    }
+
+    /// Prepares for [`Log::append_unsynced`].
+    pub(crate) const fn defer_syncs(&mut self) {
+        self.defers_syncs = true;
     }
 
     /// Fails if an earlier write or sync has.
@@ -96,13 +108,44 @@ impl Log {
     /// Writes the changes of one request. They are durable only after [`Log::sync`].
     pub(crate) fn append(&self, effects: Vec<Effect>) -> io::Result<()> {
         let needs_sync = !effects.iter().all(is_advisory);
-        let out = encode(effects)?;
-        self.unless_failed(|mut file| file.write_all(&out))?;
-        let start = self.written.fetch_add(out.len() as u64, Ordering::Release);
+        self.append_unsynced(effects)?;
         if needs_sync {
-            self.required.fetch_max(start + out.len() as u64, Ordering::Release);
+            self.require_all();
         }
         Ok(())
+    }
+
+    /// Writes the changes of one request, whose reply needs no sync. No other append may run concurrently.
+    pub(crate) fn append_unsynced(&self, effects: Vec<Effect>) -> io::Result<()> {
+        let mut out = encode(effects)?;
+        if !self.defers_syncs {
+            return self.write(&out);
+        }
+        for piece in pieces(self.offset(self.written.load(Ordering::Acquire)), out.len()) {
+            if piece.follows_sync {
+                self.require_all();
+                self.sync()?;
+            }
+            self.write(&out.split_to(piece.len))?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        self.unless_failed(|mut file| file.write_all(bytes))?;
+        self.written.fetch_add(bytes.len() as u64, Ordering::Release);
+        Ok(())
+    }
+
+    /// Makes every later reply depend on all that is written by now.
+    pub(crate) fn require_all(&self) {
+        self.required.fetch_max(self.written.load(Ordering::Acquire), Ordering::Release);
+    }
+
+    /// The offset in the present file at which `written` had this value, or else the file's first length.
+    fn offset(&self, position: u64) -> u64 {
+        let (written, length) = *self.base.lock().unwrap_or_else(PoisonError::into_inner);
+        length + position.saturating_sub(written)
     }
 
     /// Replaces a large log by `contents`, the commands that rebuild the data. No append may run
@@ -148,6 +191,11 @@ impl Log {
         Ok(out.len() as u64)
     }
 
+    /// How many bytes of the file are known to be on the disk.
+    pub(super) fn synced_len(&self) -> u64 {
+        self.offset(*self.synced.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Whether everything that a reply depends on is on the disk already.
     pub(crate) fn is_synced(&self) -> bool {
         // A sync in progress counts as not synced, so that the caller waits for it.
@@ -169,19 +217,33 @@ impl Log {
 
 impl Drop for Log {
     /// After a failure, removes what was never synced. The next node would otherwise read it from the page
-    /// cache, and acknowledge records that follow a gap on the disk.
+    /// cache, and acknowledge records that follow a gap on the disk. If holders depend on those records, they are
+    /// written again instead, so that the next node's first sync covers them.
     fn drop(&mut self) {
-        if self.failure.get().is_some() {
-            let (written, length) = *self.base.get_mut().unwrap_or_else(PoisonError::into_inner);
-            let synced = *self.synced.get_mut().unwrap_or_else(PoisonError::into_inner);
-            let file = self.file.get_mut().unwrap_or_else(PoisonError::into_inner);
-            let _ = file.set_len(length + synced.saturating_sub(written));
+        if self.failure.get().is_none() {
+            return;
+        }
+        let synced_len = self.synced_len();
+        let file = self.file.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if self.defers_syncs {
+            let _ = write_again(file, synced_len);
+        } else {
+            let _ = file.set_len(synced_len);
         }
     }
 }
 
+/// Overwrites the file from `start` with its own bytes. After a failed sync, the kernel takes them for synced.
+fn write_again(file: &mut File, start: u64) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    file.seek(io::SeekFrom::Start(start))?;
+    file.read_to_end(&mut bytes)?;
+    file.seek(io::SeekFrom::Start(start))?;
+    file.write_all(&bytes)
+}
+
 /// Whether no guarantee depends on this change. An effect names at most one key, after its command.
-fn is_advisory(effect: &Effect) -> bool {
+pub(super) fn is_advisory(effect: &Effect) -> bool {
     let has_prefix = |prefix: &str| effect.get(1).is_some_and(|key| key.starts_with(prefix.as_bytes()));
     [LIST_PREFIX, TURN_PREFIX, "redfence:label:"].into_iter().any(has_prefix)
 }
@@ -239,6 +301,7 @@ fn replay(bytes: &[u8], mut redo: impl FnMut(&[Bytes]) -> Result<(), String>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::node::durability::PAGE_BYTES;
     use crate::proto::node::keys::NODE_RECORD;
     use crate::proto::node::lua::{INDEX, TOMBSTONE_PREFIX};
 
@@ -347,6 +410,44 @@ mod tests {
             drop(log);
             assert_eq!(reopen(&path).1, ["SET a 1", "SET b 2"], "rewrites: {rewrites}");
         }
+    }
+
+    #[test]
+    fn a_failed_log_keeps_the_records_that_were_acknowledged_without_a_sync() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log");
+        let (mut log, _) = reopen(&path);
+        log.defer_syncs();
+        log.append_unsynced(vec![words("SET held 1")]).unwrap();
+        assert!(log.is_synced());
+        let tear = |mut file: &File| file.write_all(b"*3\r\n$3").and(Err(io::ErrorKind::StorageFull.into()));
+        log.unless_failed(tear).unwrap_err();
+        drop(log);
+        assert_eq!(reopen(&path).1, ["SET held 1"]);
+    }
+
+    #[test]
+    fn a_log_that_defers_syncs_has_synced_all_but_its_last_page() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log");
+        let (mut log, _) = reopen(&path);
+        log.defer_syncs();
+        let page = PAGE_BYTES as u64;
+        let mut records = Vec::new();
+        // Some records are longer than a page.
+        for len in (1..3 * PAGE_BYTES).step_by(401) {
+            records.push(format!("SET a {}", "x".repeat(len)));
+            log.append_unsynced(vec![words(&records[records.len() - 1])]).unwrap();
+            let last_page = (std::fs::metadata(&path).unwrap().len() - 1) / page * page;
+            assert_eq!(log.synced_len(), last_page, "after a value of {len} bytes");
+            // The pages of a rewritten log count from the start of the new file.
+            if len == 1 + 401 * 10 {
+                records = vec!["SET b 1".to_owned()];
+                log.rewrite(vec![words("SET b 1")]).unwrap();
+            }
+        }
+        drop(log);
+        assert_eq!(reopen(&path).1, records);
     }
 
     #[test]

@@ -40,6 +40,7 @@ mod bus;
 mod clock;
 mod cluster;
 mod commands;
+mod deferral;
 mod dispatch;
 mod glob;
 mod keyspace;
@@ -67,10 +68,12 @@ use tokio_util::sync::CancellationToken;
 pub use cluster::EmbeddedCluster;
 pub use listen::NodeHandle;
 
+use crate::proto::node::durability::Requester;
 use aof::Log;
 use bus::Message;
 use clock::Clock;
-use keyspace::{Effect, Keyspace};
+use deferral::Deferral;
+use keyspace::Keyspace;
 use reply::Reply;
 use session::Session;
 use state::{IdGenerator, Identity, State};
@@ -83,6 +86,7 @@ pub struct NodeOptions {
     clock: Option<Arc<Clock>>,
     password: Option<String>,
     aof: Option<PathBuf>,
+    defers_syncs: bool,
     seed: Option<u64>,
     mutants: Mutants,
     interprets_all_scripts: bool,
@@ -118,6 +122,14 @@ impl NodeOptions {
     #[must_use]
     pub fn aof(mut self, path: impl Into<PathBuf>) -> Self {
         self.aof = Some(path.into());
+        self
+    }
+
+    /// For a shared server whose power cut ends every holder: syncs only what must outlast one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn defer_syncs(mut self, defers: bool) -> Self {
+        self.defers_syncs = defers;
         self
     }
 
@@ -169,6 +181,8 @@ pub struct EmbeddedNode {
     clock: Arc<Clock>,
     log: Option<Arc<Log>>,
     next_client: Arc<AtomicU64>,
+    /// Who is at the other end of the connections that this clone serves.
+    requester: Requester,
     /// Cancelled when the log has failed, so that the node acknowledges no write that it cannot persist.
     stop: CancellationToken,
 }
@@ -192,8 +206,13 @@ impl EmbeddedNode {
     pub fn new(options: &NodeOptions) -> io::Result<Self> {
         let mut node = Self::in_memory(options);
         if let Some(path) = &options.aof {
-            let log = Log::open(path, |words| node.redo(words))?;
+            let mut log = Log::open(path, |words| node.redo(words))?;
             node.state().keyspace.record_effects();
+            if options.defers_syncs {
+                log.defer_syncs();
+                let deferral = Deferral::begin(&log, &mut node.state().keyspace)?;
+                node.state().deferral = Some(deferral);
+            }
             node.state().identity.durable = true;
             node.state().log_path = Some(path.canonicalize()?);
             node.log = Some(Arc::new(log));
@@ -216,6 +235,7 @@ impl EmbeddedNode {
             clock,
             log: None,
             next_client: Arc::new(AtomicU64::new(1)),
+            requester: Requester::Other,
             stop: CancellationToken::new(),
         }
     }
@@ -227,6 +247,25 @@ impl EmbeddedNode {
         self.stop.cancelled().await;
         let failure = self.log.as_ref().and_then(|log| log.check().err());
         failure.unwrap_or_else(|| io::Error::other("the log could not be synced"))
+    }
+
+    /// The same node, for the connections of the server that contains it. Only their syncs are
+    /// [deferred](NodeOptions::defer_syncs).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_server(self) -> Self {
+        Self { requester: Requester::Server, ..self }
+    }
+
+    /// Returns when the grants whose syncs were deferred are on the disk. Their releases will be synced too.
+    #[doc(hidden)]
+    pub async fn sync_grants(&self) -> io::Result<()> {
+        if let Some(log) = &self.log
+            && let Some(deferral) = &mut self.state().deferral
+        {
+            deferral.require_grants(log);
+        }
+        self.sync_log().await
     }
 
     /// Copies the node's data, for a later [`restart_from`](Self::restart_from).
@@ -261,7 +300,7 @@ impl EmbeddedNode {
         for connection in state.clients.values() {
             connection.cancel();
         }
-        self.log(state.keyspace.take_effects())?;
+        self.log(&mut state)?;
         self.log.as_ref().map_or(Ok(()), |log| log.sync())
     }
 
@@ -281,17 +320,29 @@ impl EmbeddedNode {
         Session::new(id, state.identity.password.is_none(), messages, kill)
     }
 
-    /// Writes changes to the log, if there is one.
-    fn log(&self, effects: Vec<Effect>) -> io::Result<()> {
-        match &self.log {
-            Some(log) if !effects.is_empty() => {
-                log.append(effects).inspect_err(|error| self.stop_after_log_error(error))
-            }
-            _ => Ok(()),
-        }
+    /// Writes the latest changes to the log, if there is one.
+    fn log(&self, state: &mut State) -> io::Result<()> {
+        let effects = state.keyspace.take_effects();
+        let Some(log) = self.log.as_ref().filter(|_| !effects.is_empty()) else {
+            return Ok(());
+        };
+        let appended = match &mut state.deferral {
+            Some(deferral) => deferral.append(log, effects, &state.keyspace, self.requester),
+            None => log.append(effects),
+        };
+        appended.inspect_err(|error| self.stop_after_log_error(error))
     }
 
-    /// Returns when everything done so far is on the disk, if there is a log.
+    /// Rewrites the log, if there is one and it has grown enough.
+    fn compact(&self, state: &State) {
+        let Some(log) = &self.log else { return };
+        log.compact(|| match &state.deferral {
+            Some(deferral) => deferral.stored(state.keyspace.contents(), &state.keyspace, self.requester),
+            None => state.keyspace.contents(),
+        });
+    }
+
+    /// Returns when every change so far that needs a sync is on the disk, if there is a log.
     async fn sync_log(&self) -> io::Result<()> {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_synced()) else {
             return Ok(());

@@ -118,10 +118,8 @@ fn execute_requests(node: &EmbeddedNode, session: &mut Session, buffers: &mut Bu
             Ok(Some(args)) => {
                 state.keyspace.begin(node.now());
                 let reply = commands::dispatch(&mut state, session, &args);
-                node.log(state.keyspace.take_effects())?;
-                if let Some(log) = &node.log {
-                    log.compact(|| state.keyspace.contents());
-                }
+                node.log(&mut state)?;
+                node.compact(&state);
                 encode(reply, session, &mut buffers.output)?;
             }
             Err(ProtocolError(text)) => {

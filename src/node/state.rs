@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use super::bus::Bus;
+use super::deferral::Deferral;
 use super::keyspace::Keyspace;
 use super::reply::ErrorReply;
 use super::session::Session;
@@ -102,6 +103,8 @@ pub(crate) struct State {
     pub(crate) identity: Identity,
     /// The append-only file, if there is one.
     pub(crate) log_path: Option<PathBuf>,
+    /// Present if the log syncs only some changes.
+    pub(crate) deferral: Option<Deferral>,
     /// Whether the lock's scripts run as Lua too.
     pub(crate) interprets_all_scripts: bool,
 }
@@ -124,6 +127,7 @@ impl State {
             clients: BTreeMap::new(),
             identity,
             log_path: None,
+            deferral: None,
         }
     }
 

@@ -8,7 +8,7 @@
 mod batch;
 mod join;
 mod single;
-mod store;
+pub(super) mod store;
 #[cfg(test)]
 mod tests;
 

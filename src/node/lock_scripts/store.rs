@@ -32,7 +32,7 @@ pub(super) fn tombstone(owner: Owner) -> Vec<u8> {
 }
 
 /// The keys that one operation reads and writes.
-pub(super) struct LockStore<'a> {
+pub(in crate::node) struct LockStore<'a> {
     keyspace: &'a mut Keyspace,
     pub(super) incarnation: String,
     lock: &'a [u8],
@@ -45,7 +45,7 @@ pub(super) struct LockStore<'a> {
 
 impl<'a> LockStore<'a> {
     /// `None` if the keys overlap, or hold data that only the Lua script can handle.
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         state: &'a mut State,
         lock: &'a [u8],
         record: Option<&'a Bytes>,
@@ -59,7 +59,7 @@ impl<'a> LockStore<'a> {
         (!overlaps && !store.has_conflict() && store.is_well_formed()).then_some(store)
     }
 
-    pub(super) fn perform(&mut self, operation: Operation) -> Result<Reply, ErrorReply> {
+    pub(in crate::node) fn perform(&mut self, operation: Operation) -> Result<Reply, ErrorReply> {
         apply(self, operation, self.keyspace.mutants).map_err(|obstacle| match obstacle {
             Obstacle::WrongType => ErrorReply::WRONG_TYPE,
             Obstacle::NoTtl => ErrorReply::new("NOTTL the key has no TTL: it is not a lock"),
@@ -67,7 +67,7 @@ impl<'a> LockStore<'a> {
         })
     }
 
-    pub(super) fn join(&mut self, request: Request) -> Result<Record, Obstacle> {
+    pub(in crate::node) fn join(&mut self, request: Request) -> Result<Record, Obstacle> {
         join(self, request, self.keyspace.mutants)
     }
 
