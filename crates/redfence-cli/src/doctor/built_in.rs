@@ -4,8 +4,8 @@ use super::finding::{Finding, Severity, finding};
 use super::node_info::NodeInfo;
 use crate::global::GlobalArgs;
 
-pub(super) const NOTE: &str = "this is the built-in node of --shared: it evicts nothing, and syncs each grant to \
-    disk (see docs/one-machine.md)";
+pub(super) const NOTE: &str = "this is the built-in node of --shared: it evicts nothing, and logs each grant \
+    before it replies (see docs/one-machine.md)";
 
 /// With `REDFENCE_NODES` or `REDFENCE_BACKEND`, `--shared` uses those instead.
 pub(super) fn is_used(global: &GlobalArgs, nodes: &[NodeInfo]) -> bool {

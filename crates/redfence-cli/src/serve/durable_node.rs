@@ -4,8 +4,10 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use redfence::lock::{ConnectFuture, Connector};
 use redfence::node::{EmbeddedNode, NodeOptions};
+use redfence_server::serve::DeferringNode;
 
 use crate::embedded;
 use crate::output::note;
@@ -44,6 +46,15 @@ impl DurableNode {
         }
     }
 
+    /// The connector of the server's own lock client, whose short leases the node need not sync (`R34`).
+    pub(super) fn for_server(self: &Arc<Self>) -> Arc<dyn Connector> {
+        Arc::new(ServerConnector(Arc::clone(self)))
+    }
+
+    fn get(&self) -> io::Result<EmbeddedNode> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone().map_err(io::Error::other)
+    }
+
     fn set(&self, node: Result<EmbeddedNode, String>) {
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = node;
     }
@@ -51,7 +62,22 @@ impl DurableNode {
 
 impl Connector for DurableNode {
     fn connect<'a>(&'a self, _: &'a str) -> ConnectFuture<'a> {
-        let node = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Box::pin(async move { node.map(embedded::connect).map_err(io::Error::other) })
+        Box::pin(async { self.get().map(embedded::connect) })
+    }
+}
+
+impl DeferringNode for DurableNode {
+    /// A node that was reloaded since the grant has synced it on opening its log.
+    fn sync_grants(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async { self.get()?.sync_grants().await })
+    }
+}
+
+#[derive(Debug)]
+struct ServerConnector(Arc<DurableNode>);
+
+impl Connector for ServerConnector {
+    fn connect<'a>(&'a self, _: &'a str) -> ConnectFuture<'a> {
+        Box::pin(async { Ok(embedded::connect(self.0.get()?.for_server())) })
     }
 }

@@ -25,6 +25,7 @@ use crate::global::GlobalArgs;
 use crate::output::note;
 use crate::telemetry::probes::{self, State};
 use crate::{nodes, output, signals, telemetry};
+use durable_node::DurableNode;
 
 #[derive(Debug, Serialize)]
 struct ServeReport {
@@ -56,10 +57,11 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
         None => Some(telemetry::record_metrics(global)?),
     };
     let manager = systemd::ServiceManager::of(&args);
-    #[cfg_attr(not(unix), allow(unused_variables))]
+    let defers_syncs = data_dir::defers_syncs(&args);
     let (locks, durable, is_embedded) = match &args.data_dir {
         Some(folder) => {
-            data_dir::open(global, folder, &clock).await.map(|(locks, node)| (locks, Some(node), false))?
+            let (locks, node) = data_dir::open(global, folder, defers_syncs, &clock).await?;
+            (locks, Some(node), false)
         }
         None => {
             let (locks, is_embedded) = nodes::client_or_embedded(global, args.embedded, &clock).await?;
@@ -84,6 +86,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
     let mut options = Options::default();
     // The other stores work on a thread of their own, or in another process.
     options.store_may_block = is_in_process;
+    if defers_syncs && let Some(node) = &durable {
+        options.deferring_node = Some(Arc::<DurableNode>::clone(node));
+    }
     options.store_in_overview = store.is_some();
     options.max_leases = args.max_leases;
     options.max_ttl = args.max_ttl;
@@ -131,7 +136,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
         }
         #[cfg(unix)]
         if let Some(shared) = &mut shared {
-            return shared.serve(global, durable, store_service).await.map(|()| Exit::Ok);
+            let node = durable.map(|node| node as Arc<dyn redfence::lock::Connector>);
+            return shared.serve(global, node, store_service).await.map(|()| Exit::Ok);
         }
         match global.json {
             true => output::json(&report)?,

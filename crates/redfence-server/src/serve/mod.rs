@@ -9,7 +9,7 @@
 //! | Server | this module | Builds the state, runs, and shuts down |
 //! | Routes | `api`, `middleware`, `admission` | The handlers, and the decision whether a request may run |
 //! | State | `state` | What all handlers share |
-//! | Leases | `parked`, `release`, `lease`, `portable`, `observers` | Waits and leases that outlast a request |
+//! | Leases | `parked`, `release`, `lease`, `portable`, `observers`, `min_hold` | Waits and leases that outlast a request |
 //! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
 //! | Transport | `listen`, `observe`, `capacity`, `buffers`, `connections` | Sockets, telemetry, limits |
 //! | Formats | `problem`, `blob`, `lease_id`, `claim`, `error`, `address` | Errors, IDs and encodings |
@@ -63,6 +63,7 @@ mod lease;
 mod lease_id;
 mod listen;
 mod middleware;
+mod min_hold;
 mod observe;
 mod observers;
 mod parked;
@@ -90,6 +91,8 @@ use tokio_rustls::TlsAcceptor;
 pub use address::Address;
 pub use error::StartError;
 pub use listen::BindOptions;
+#[doc(hidden)]
+pub use min_hold::DeferringNode;
 pub use observe::JoinTrace;
 #[doc(hidden)]
 pub use observe::REQUEST_DURATION;
@@ -152,6 +155,9 @@ pub struct Options {
     /// Whether the store's reads and commits can occupy the calling thread. Default: true.
     #[doc(hidden)]
     pub store_may_block: bool,
+    /// The lock's only node, if it defers syncs.
+    #[doc(hidden)]
+    pub deferring_node: Option<Arc<dyn DeferringNode>>,
 }
 
 impl Default for Options {
@@ -174,6 +180,7 @@ impl Default for Options {
             store_in_overview: true,
             health: None,
             store_may_block: true,
+            deferring_node: None,
         }
     }
 }
@@ -286,6 +293,7 @@ impl Server {
                 body: options.max_body,
             },
             store_may_block: options.store_may_block,
+            deferring_node: options.deferring_node,
             access: self.access,
             metrics: options.metrics,
             hosts: options.hosts.into(),

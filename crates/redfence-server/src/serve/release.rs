@@ -49,9 +49,9 @@ impl Undelivered {
         self.leases.first()
     }
 
-    /// Leaves them to the client.
-    pub(super) fn deliver(mut self) {
-        self.leases.clear();
+    /// Leaves them to the caller.
+    pub(super) fn deliver(mut self) -> Vec<ClientLease> {
+        std::mem::take(&mut self.leases)
     }
 }
 

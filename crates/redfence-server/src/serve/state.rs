@@ -16,6 +16,7 @@ use super::access::Access;
 use super::capacity::Capacity;
 use super::claim::ClaimId;
 use super::lease::{ClientLease, ClientLeases, Lookup};
+use super::min_hold::DeferringNode;
 use super::observe::Telemetry;
 use super::observers::ElectionObservers;
 use super::parked::ParkedAcquisitions;
@@ -50,6 +51,7 @@ pub(super) struct ServerState {
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
     pub(super) store_may_block: bool,
+    pub(super) deferring_node: Option<Arc<dyn DeferringNode>>,
     #[cfg(feature = "mcp")]
     pub(super) max_sessions: usize,
     #[cfg(feature = "mcp")]

@@ -236,6 +236,7 @@ class Lock(Scope):
 
     def _acquire(self, terms: dict[str, Any]) -> Lease:
         terms = dict(terms)
+        terms.setdefault("has_min_hold", bool(terms.get("min_hold")))
         hold = MinHold(terms.pop("min_hold", 0), terms["ttl"], terms["max_hold"])
         terms["ttl"] = hold.ttl
         wanted = Wanted(self._resource, self._client.name, **terms)
@@ -377,6 +378,7 @@ class Locks:
         terms = dict(self._terms)
         wait = terms.pop("wait")
         until = None if wait is None else now() + wait
+        terms["has_min_hold"] = bool(terms.get("min_hold"))
         hold = MinHold(terms.pop("min_hold", 0), terms["ttl"], terms["max_hold"])
         terms["ttl"] = hold.ttl
         granted = self._request({**terms, "wait": wait}, hold)

@@ -10,6 +10,7 @@ use redfence::primitives::MAX_READERS;
 
 use super::durations::{checked_duration, checked_wait, millis};
 use crate::serve::lease::ClientLease;
+use crate::serve::min_hold;
 use crate::serve::parked::{MAX_WAITER_BYTES, WAITER_HEADER};
 use crate::serve::problem::{NodeSaid, Problem};
 use crate::serve::state::{Limits, ServerState};
@@ -47,7 +48,7 @@ pub(super) async fn acquire(
     };
     match acquired {
         Ok(held) if held.is_empty() => Err(no_token()),
-        Ok(held) => Ok(held),
+        Ok(held) => synced_if_needed(server, held, headers).await,
         Err(NotAcquired::LabelTooLong) => {
             Err(Problem::too_large(format_args!("holder or value: at most {MAX_LABEL_BYTES} bytes")))
         }
@@ -61,6 +62,21 @@ pub(super) async fn acquire(
             _ => Err(acquire_problem(server, target, error).await),
         },
     }
+}
+
+async fn synced_if_needed(
+    server: &ServerState,
+    held: Vec<ClientLease>,
+    headers: &HeaderMap,
+) -> Result<Vec<ClientLease>, Problem> {
+    if let Some(node) = &server.deferring_node
+        && min_hold::needs_sync(headers)
+    {
+        let held = server.releases.undelivered(held);
+        min_hold::sync_grants(&**node).await?;
+        return Ok(held.deliver());
+    }
+    Ok(held)
 }
 
 fn still_waiting() -> Problem {
