@@ -19,9 +19,10 @@ def test_on_macos_a_deadline_passes_while_the_machine_sleeps(monkeypatch):
     with monkeypatch.context() as macos:
         macos.setattr(sys, "platform", "darwin")
         macos.delattr(time, "CLOCK_BOOTTIME", raising=False)
+        macos.setattr(time, "monotonic", lambda: 100.0)
+        macos.setattr(time, "clock_gettime", clocks.get)
+        # Only this copy of the module keeps the imitated clocks.
         module = runpy.run_path(deadline_module.__file__)
-    # Only this copy of the module sees the imitated clocks.
-    module["now"].__globals__["time"] = SimpleNamespace(monotonic=lambda: 100.0, clock_gettime=clocks.get)
     deadline = module["Deadline"](module["now"](), {"elapsed_ms": 0, "validity_ms": 6000})
     assert deadline.remaining() > 5
     clocks[time.CLOCK_MONOTONIC] += 6

@@ -84,9 +84,10 @@ class Tenure:
 
     def ended(self) -> str | None:
         """Why the lease has ended, if it has."""
-        if self.reason is None and self.deadline.remaining() <= 0:
+        time = now()
+        if self.reason is None and self.deadline.until <= time:
             self.end("max_hold" if self.deadline.is_max_hold else "expired")
-        if self.reason is None and self.hold_until <= now():
+        if self.reason is None and self.hold_until <= time:
             self.end("max_hold")
         return self.reason
 

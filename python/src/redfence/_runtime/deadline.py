@@ -5,22 +5,25 @@ from __future__ import annotations
 import math
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 # By how much this clock may be slower than those of the server and the lock nodes.
 DRIFT_ALLOWANCE = 0.16
 
-# On macOS, time.monotonic() stops while the machine sleeps, and CLOCK_MONOTONIC does not.
-_CLOCK = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
-
-def now() -> float:
-    """Seconds on a clock that never runs backwards and, where there is one, counts suspended time."""
+def _system_clock() -> Callable[[], float]:
     if sys.platform == "win32":
         # This counts sleep too. Before Python 3.13, time.monotonic() can lag by 16 ms.
-        return time.perf_counter()
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+        return time.perf_counter
+    # On macOS, time.monotonic() stops while the machine sleeps, and CLOCK_MONOTONIC does not.
+    clock = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+    return time.monotonic if clock is None else partial(time.clock_gettime, clock)
+
+
+now = _system_clock()
+"""Seconds on a clock that never runs backwards and, where there is one, counts suspended time."""
 
 
 class Deadline:
