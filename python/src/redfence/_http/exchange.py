@@ -40,13 +40,17 @@ _TRY_AGAIN = (408, 421, 425, 429)
 
 Need = Literal["read", "write", "lookup"]
 
+_from_json = json.JSONDecoder().decode
+
 
 class Response:
     """An HTTP response. Header names are in lower case."""
 
-    def __init__(self, status_code: int, headers: dict[str, str], content: bytes) -> None:
+    def __init__(self, status_code: int, raw_headers: dict[bytes, bytes], content: bytes) -> None:
         self.status_code = status_code
-        self.headers = headers
+        self.headers: dict[str, str] = {}
+        for name, value in raw_headers.items():
+            self.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
         self.content = content
         self.is_success = 200 <= status_code < 300
 
@@ -58,7 +62,7 @@ class Response:
     def json(self) -> Any:
         """The body as JSON."""
         try:
-            return json.loads(self.content.decode())
+            return _from_json(self.content.decode())
         except ValueError:
             raise Unknown("the response is not JSON; check that the URL names a redfence server") from None
 
@@ -154,6 +158,7 @@ class Exchange:
             self._error = _too_old(self._endpoint)
             return
         connection, self.sent = yield from self._send(request)
+        yield "read"
         self._response = yield from self._receive(connection)
 
     def _is_too_old(self) -> Generator[Need, None, bool]:
@@ -161,6 +166,7 @@ class Exchange:
         timeout = self.timeout
         self.timeout = min(timeout, TIMEOUT)
         connection, _ = yield from self._send(self._endpoint.encode("GET", "/healthz"))
+        yield "read"
         response = yield from self._receive(connection)
         self.close()
         self.timeout = timeout
@@ -249,9 +255,9 @@ class Exchange:
                 yield "write"
 
     def _receive(self, connection: socket.socket) -> Generator[Need, None, Response]:
+        """Call it once the connection is readable."""
         message = _Message()
         parser = httptools.HttpResponseParser(message)
-        yield "read"
         while not message.complete:
             try:
                 data = connection.recv(65536)
@@ -268,11 +274,12 @@ class Exchange:
             if parser.get_status_code() < 200:
                 message.complete = False
         self._endpoint.last_answer = now()
-        closing = "close" in message.headers.get("connection", "").lower() or parser.get_http_version() != "1.1"
+        response = Response(parser.get_status_code(), message.headers, b"".join(message.body))
+        closing = "close" in response.headers.get("connection", "").lower() or parser.get_http_version() != "1.1"
         if self._reusable and not closing:
             self._socket = None
             self._endpoint.give_back(connection, self._reserved)
-        return Response(parser.get_status_code(), message.headers, b"".join(message.body))
+        return response
 
 
 def _too_old(endpoint: Endpoint) -> Unsupported:
@@ -297,15 +304,13 @@ class _Message:
 
     def __init__(self) -> None:
         self.complete = False
-        self.headers: dict[str, str] = {}
+        self.headers: dict[bytes, bytes] = {}
         self.body: list[bytes] = []
+        self.on_header = self.headers.__setitem__
         self.on_body = self.body.append
 
     def on_message_begin(self) -> None:
         self.complete = False
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
 
     def on_message_complete(self) -> None:
         self.complete = True

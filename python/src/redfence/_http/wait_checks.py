@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
@@ -28,11 +28,16 @@ def checking(check: Callable[[], None] | None) -> Iterator[None]:
         _check.reset(previous)
 
 
-def slices(timeout: float) -> Iterator[float]:
+def slices(timeout: float) -> Iterable[float]:
     """Divides a wait into parts, and calls the current check between them."""
     check = _check.get()
-    until = now() + timeout
-    while check is not None and until - now() > INTERVAL:
+    if check is None:
+        return [timeout]
+    return _checked_slices(now() + timeout, check)
+
+
+def _checked_slices(until: float, check: Callable[[], None]) -> Iterator[float]:
+    while until - now() > INTERVAL:
         yield INTERVAL
         check()
-    yield timeout if check is None else max(0.0, until - now())
+    yield max(0.0, until - now())

@@ -30,8 +30,15 @@ def complete(exchange: Exchange) -> None:
             exchange.look_up()
             exchange.advance()
         else:
-            wanted = {exchange.fileno(): exchange.need == "write"}
-            exchange.advance(not any(ready(wanted, part) for part in slices(exchange.timeout)))
+            exchange.advance(not _becomes_ready(exchange))
+
+
+def _becomes_ready(exchange: Exchange) -> bool:
+    wanted = {exchange.fileno(): exchange.need == "write"}
+    for part in slices(exchange.timeout):
+        if ready(wanted, part):
+            return True
+    return False
 
 
 class Waitable(Grant):
