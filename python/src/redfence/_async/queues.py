@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from weakref import WeakValueDictionary
 
@@ -12,6 +12,16 @@ MAX_WAITERS = 64
 MAX_WAITERS_PER_LOCK = 16
 
 _semaphores: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
+
+
+def lane_of(method: str, path: str, headers: Mapping[str, str] | None) -> str | None:
+    """A holder must not queue behind requests that wait for it. Acquires have their own queues, extensions none."""
+    if path.startswith(("/v1/leases", "/v1/leaders")):
+        return "release" if method == "DELETE" else None
+    if headers and "redfence-turn" in headers:
+        # The reads have their own queues too.
+        return None if method == "GET" else "turn"
+    return "fenced" if headers and "redfence-lease" in headers else "plain"
 
 
 def slot(endpoint: object, lane: str | None) -> AbstractAsyncContextManager[None]:

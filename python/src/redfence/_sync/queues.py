@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
+
+_AT_ONCE = nullcontext()
+
+
+def lane_of(method: str, path: str, headers: Mapping[str, str] | None) -> str | None:
+    return None
 
 
 def slot(endpoint: object, lane: str | None) -> AbstractContextManager[None]:
-    return nullcontext()
+    return _AT_ONCE
 
 
 def acquire_slot(endpoint: object, resource: str) -> tuple[AbstractContextManager[None], bool]:
-    return nullcontext(), True
+    return _AT_ONCE, True
 
 
 def turn(endpoint: object, resource: str, timeout: float | None) -> AbstractContextManager[None]:
-    return nullcontext()
+    return _AT_ONCE

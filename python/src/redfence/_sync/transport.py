@@ -21,7 +21,7 @@ from .._leases.heartbeats import Heartbeats
 from .._memory.losses import combined, first_loss
 from .._http.outcomes import Mutation
 from ..errors import Busy, RedfenceError, Rejected, Unavailable, Unknown, _is_transient
-from .queues import slot
+from .queues import lane_of, slot
 from .shutdown import finish_cleanup
 from .waiting import complete, sleep
 
@@ -50,16 +50,6 @@ def process_name() -> str:
 @lru_cache(maxsize=64)
 def _user_agent(name: str) -> str:
     return quote(name[:200], safe="/:@", errors="replace")
-
-
-def _lane(method: str, path: str, headers: Mapping[str, str] | None) -> str | None:
-    """A holder must not queue behind requests that wait for it. Acquires have their own queues, extensions none."""
-    if path.startswith(("/v1/leases", "/v1/leaders")):
-        return "release" if method == "DELETE" else None
-    if headers and "redfence-turn" in headers:
-        # The reads have their own queues too.
-        return None if method == "GET" else "turn"
-    return "fenced" if headers and "redfence-lease" in headers else "plain"
 
 
 class Transport:
@@ -101,8 +91,9 @@ class Transport:
         if params:
             path += "?" + urlencode({k: str(v).lower() if isinstance(v, bool) else v for k, v in params.items()})
         exchange = Exchange(self.endpoint, self.endpoint.encode(method, path, headers, content or b""), timeout)
+        lane = None if waits else lane_of(method, path, headers)
         queued = now()
-        with slot(self.endpoint, lane := None if waits else _lane(method, path, headers)):
+        with slot(self.endpoint, lane):
             if lane:
                 self._require_answer(queued)
             try:
