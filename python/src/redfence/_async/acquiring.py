@@ -25,7 +25,7 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
     warned = False
     while True:
         # A nested call still asks once: the outer lease may have been lost without notice.
-        nested = any(name.is_deadlock() for name in names)
+        nested = any(map(Nesting.is_deadlock, names))
         admission, may_wait = acquire_slot(transport.endpoint, names[0].resource)
         queued = now()
         try:

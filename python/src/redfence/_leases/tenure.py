@@ -53,7 +53,7 @@ class Tenure:
         self.site: Site | None = None
         self.mode: str | None = None
         self.bounded = False
-        self.group: weakref.WeakSet[Tenure] | None = None
+        self.group: set[weakref.ref[Tenure]] | None = None
         """This and the three attributes above serve `Nesting`."""
         self.reason: str | None = None
         self.listeners: list[Callable[[], object]] = []
@@ -94,6 +94,9 @@ class Tenure:
     def end(self, reason: str) -> None:
         """Ends the lease. The first reason is kept."""
         self.reason = self.reason or reason
+        # A program often keeps a released lease in a variable while it acquires the next.
+        if self.group is not None and reason in VOLUNTARY and not self.has_open_block:
+            self.group.discard(weakref.ref(self))
         for listener in self.listeners.copy():
             listener()
 

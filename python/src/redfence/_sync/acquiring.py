@@ -27,7 +27,7 @@ def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple
     warned = False
     while True:
         # A nested call still asks once: the outer lease may have been lost without notice.
-        nested = any(name.is_deadlock() for name in names)
+        nested = any(map(Nesting.is_deadlock, names))
         admission, may_wait = acquire_slot(transport.endpoint, names[0].resource)
         queued = now()
         try:
