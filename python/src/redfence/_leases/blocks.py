@@ -32,11 +32,10 @@ class OpenBlocks(Generic[T]):
 
     def exit(self) -> T:
         """Closes the caller's block and returns its value."""
-        caller = _Caller(block_frame())
         blocks = list(self._open)
-        same_frame = [block for block in reversed(blocks) if block.frame is caller.frame]
-        same_worker = [block for block in reversed(blocks) if block.worker is caller.worker]
-        for block in same_frame + same_worker + blocks:
+        if len(blocks) > 1:
+            blocks = _Caller(block_frame()).own_first(blocks)
+        for block in blocks:
             # Unlike a call of pop, these statements let no signal handler run before the return.
             try:
                 value = self._open[block]
@@ -58,6 +57,12 @@ class _Caller:
     def __init__(self, frame: FrameType | None) -> None:
         self.frame = frame
         self.worker = current_worker()
+
+    def own_first(self, blocks: list[_Caller]) -> list[_Caller]:
+        """The open blocks, in the order in which an exit by this caller tries them."""
+        same_frame = [block for block in reversed(blocks) if block.frame is self.frame]
+        same_worker = [block for block in reversed(blocks) if block.worker is self.worker]
+        return same_frame + same_worker + blocks
 
 
 def entered_in_generator() -> bool:

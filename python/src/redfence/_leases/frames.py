@@ -19,6 +19,8 @@ from types import FrameType
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
+_CONTEXTLIB = vars(contextlib)
+
 
 class Site:
     """Where some running functions stand. It keeps no frame alive, since that would keep its leases alive."""
@@ -36,7 +38,7 @@ class Site:
     @classmethod
     def of_block(cls) -> Site:
         """The statement that enters a block. Call it directly from `__enter__`."""
-        return cls(_owner(sys._getframe(1)), depth=1)
+        return cls(_owner(sys._getframe(1).f_back), depth=1)
 
     @classmethod
     def of_job(cls) -> Site:
@@ -74,14 +76,13 @@ def _identity(frame: FrameType) -> int:
 
 def _owner(frame: FrameType | None) -> FrameType | None:
     """The nearest frame that does not implement a context manager."""
-    while frame is not None and (_is_plumbing(frame) or _is_contextlib(frame.f_back)):
+    while frame is not None and _implements_context_manager(frame):
         frame = frame.f_back
     return frame
 
 
-def _is_contextlib(frame: FrameType | None) -> bool:
-    return frame is not None and frame.f_globals is vars(contextlib)
-
-
-def _is_plumbing(frame: FrameType) -> bool:
-    return _is_contextlib(frame) or frame.f_code.co_name in ("__enter__", "__aenter__")
+def _implements_context_manager(frame: FrameType) -> bool:
+    if frame.f_globals is _CONTEXTLIB or frame.f_code.co_name in ("__enter__", "__aenter__"):
+        return True
+    caller = frame.f_back
+    return caller is not None and caller.f_globals is _CONTEXTLIB
