@@ -8,8 +8,7 @@ its `ttl` is not released, but expires.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection
 from typing import Protocol
 
 from .._leases.grant import milliseconds
@@ -51,14 +50,9 @@ class AsyncMinHold:
         """The TTL to acquire the lock with. Only Redis can extend a lock beyond it."""
         self._raises_ttl = self.ttl > ttl
 
-    @contextmanager
-    def acquiring(self) -> Iterator[None]:
-        """Explains the refusal of a TTL that the caller did not choose."""
-        try:
-            yield
-        except Rejected as error:
-            if not (self._raises_ttl and str(error).startswith("ttl_ms")):
-                raise
+    def explain(self, error: Rejected) -> None:
+        """Raises a more precise error if the server has refused a TTL that the caller did not choose."""
+        if self._raises_ttl and str(error).startswith("ttl_ms"):
             needs = f"min_hold={self._seconds} needs a TTL of {self.ttl:.1f} s"
             raise Unsupported(f"{needs}; raise the server's --max-ttl ({error})", error.problem) from None
 
