@@ -106,8 +106,9 @@ class Block(Scope):
         outer = [scope for scope in _without_old(own_scopes()) if not _was_handed_on(scope, first)]
         super().__init__(first._reads, outer)
         self.hides_outer_reads = first._is_in_worker
-        self._tenures = [lease._tenure for lease in leases]
+        self._tenures: list[Tenure] = []
         for lease in leases:
+            self._tenures.append(lease._tenure)
             lease._reads = self.reads
         self.process.add(self)
 
@@ -125,8 +126,12 @@ class Block(Scope):
 
     def leases(self) -> list[Grant]:
         """Those that their holder has not ended itself."""
-        leases = [tenure._lease() for tenure in self._tenures]
-        return [lease for lease in leases if isinstance(lease, Grant) and not lease._is_given_up()]
+        leases = []
+        for tenure in self._tenures:
+            lease = tenure._lease()
+            if isinstance(lease, Grant) and not lease._is_given_up():
+                leases.append(lease)
+        return leases
 
     def locks(self) -> list[Grant]:
         return [lease for lease in self.leases() if lease._locks]
@@ -376,7 +381,7 @@ class Call:
         self._server = server
         self._process = _process.get()
         self._opts_out = leases is not None and not leases
-        self.named = [lease for lease in leases or () if not lease._is_internal]
+        self.named = [lease for lease in leases if not lease._is_internal] if leases else []
         """The leases that the program has passed. An update's own lock does not count."""
         self.blocks: list[Block] = []
         """The open ones, innermost first."""
@@ -390,7 +395,10 @@ class Call:
 
     def leases(self) -> list[Grant]:
         """Those of the open blocks, innermost first."""
-        return [lease for block in self.blocks for lease in block.leases()]
+        leases = []
+        for block in self.blocks:
+            leases += block.leases()
+        return leases
 
     def locks(self) -> list[Grant]:
         """Those of them that are no claims."""

@@ -93,5 +93,7 @@ def current_run(*of_claims: Run | None) -> Run | None:
 
     An asyncio task can inherit a function's context, and outlive the function. It is then part of no run.
     """
-    runs = (*of_claims, _current.get())
-    return next((run for run in runs if run is not None and not run.has_ended), None)
+    for run in (*of_claims, _current.get()):
+        if run is not None and not run.has_ended:
+            return run
+    return None
