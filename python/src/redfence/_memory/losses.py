@@ -36,12 +36,15 @@ class ClaimLostUnknown(ClaimLost, Unknown):
 
 def first_loss(leases: Leases | None) -> LeaseLost | None:
     """The loss that ends the retries of a request under these leases."""
-    for lease in each(leases):
-        # A forked child may use a claim, but cannot know whether its parent still renews it.
-        if lease._ends_retries and not lease._inherited:
-            try:
-                lease._check_unseen()
-            except LeaseLost as loss:
+    # The lease of a block occurs twice if the request also carries it.
+    for lease in dict.fromkeys(each(leases)):
+        if not lease._ends_retries:
+            continue
+        try:
+            lease._check_unseen()
+        except LeaseLost as loss:
+            # A forked child may use a claim, but cannot know whether its parent still renews it.
+            if not lease._inherited:
                 return loss.with_traceback(None)
     return None
 

@@ -20,15 +20,6 @@ def in_forked_child(action: Callable[[], object]) -> None:
 in_forked_child(lambda: _ancestors.append(os.getppid()))
 
 
-def this_process() -> tuple[int, int]:
-    """A value that differs from that of every ancestor.
-
-    The process ID detects forks in C code that bypass Python's hooks. The depth detects a descendant
-    that was given the ID of a dead ancestor.
-    """
-    return os.getpid(), len(_ancestors)
-
-
 class PerProcess(Generic[T]):
     """A value that each process creates for itself.
 
@@ -39,11 +30,18 @@ class PerProcess(Generic[T]):
 
     def __init__(self, create: Callable[[], T]) -> None:
         self._create = create
-        self._values = {this_process(): create()}
+        self._values: dict[tuple[int, int], T] = {}
+        self.get()
 
     def get(self) -> T:
         """The value of the calling process."""
-        process = this_process()
+        # The process ID detects forks in C code that bypass Python's hooks. The depth detects a descendant
+        # that was given the ID of a dead ancestor.
+        process = (os.getpid(), len(_ancestors))
         if process not in self._values:
             self._values.setdefault(process, self._create())
         return self._values[process]
+
+
+this_process = PerProcess(object).get
+"""Returns a value that differs from that of every ancestor."""

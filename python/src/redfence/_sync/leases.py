@@ -84,8 +84,7 @@ class Lease(Waitable):
         if before in ("forked", "detached"):
             return "not_held"
         try:
-            self._begin_release()
-            was_held = self._is_release_due
+            was_held = before is None or self._is_release_due
             self._is_release_due = False
             self._end("released")
             outcome = self._keep() if self._tenure.is_kept() else self._delete()
