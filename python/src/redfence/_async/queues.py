@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from weakref import WeakValueDictionary
 
 MAX_REQUESTS_PER_LANE = 32
@@ -24,9 +24,9 @@ def lane_of(method: str, path: str, headers: Mapping[str, str] | None) -> str | 
     return "fenced" if headers and "redfence-lease" in headers else "plain"
 
 
-def slot(endpoint: object, lane: str | None) -> AbstractAsyncContextManager[None]:
+def slot(endpoint: object, lane: str) -> AbstractAsyncContextManager[None]:
     """Admits one request."""
-    return nullcontext() if lane is None else _semaphore(MAX_REQUESTS_PER_LANE, endpoint, lane)
+    return _semaphore(MAX_REQUESTS_PER_LANE, endpoint, lane)
 
 
 def acquire_slot(endpoint: object, resource: str) -> tuple[AbstractAsyncContextManager[None], bool]:

@@ -90,15 +90,17 @@ class AsyncTransport:
             path += "?" + urlencode({k: str(v).lower() if isinstance(v, bool) else v for k, v in params.items()})
         exchange = Exchange(self.endpoint, self.endpoint.encode(method, path, headers, content or b""), timeout)
         lane = None if waits else lane_of(method, path, headers)
-        queued = now()
-        async with slot(self.endpoint, lane):
-            if lane:
-                self._require_answer(queued)
-            try:
+        try:
+            if lane is None:
                 await complete(exchange)
-            except BaseException:
-                interrupted(exchange)
-                raise
+            else:
+                queued = now()
+                async with slot(self.endpoint, lane):
+                    self._require_answer(queued)
+                    await complete(exchange)
+        except BaseException:
+            interrupted(exchange)
+            raise
         return exchange.result()
 
     async def call_again(

@@ -12,7 +12,7 @@ def lane_of(method: str, path: str, headers: Mapping[str, str] | None) -> str | 
     return None
 
 
-def slot(endpoint: object, lane: str | None) -> AbstractContextManager[None]:
+def slot(endpoint: object, lane: str) -> AbstractContextManager[None]:
     return _AT_ONCE
 
 

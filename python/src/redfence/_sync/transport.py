@@ -92,15 +92,17 @@ class Transport:
             path += "?" + urlencode({k: str(v).lower() if isinstance(v, bool) else v for k, v in params.items()})
         exchange = Exchange(self.endpoint, self.endpoint.encode(method, path, headers, content or b""), timeout)
         lane = None if waits else lane_of(method, path, headers)
-        queued = now()
-        with slot(self.endpoint, lane):
-            if lane:
-                self._require_answer(queued)
-            try:
+        try:
+            if lane is None:
                 complete(exchange)
-            except BaseException:
-                interrupted(exchange)
-                raise
+            else:
+                queued = now()
+                with slot(self.endpoint, lane):
+                    self._require_answer(queued)
+                    complete(exchange)
+        except BaseException:
+            interrupted(exchange)
+            raise
         return exchange.result()
 
     def call_again(
