@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+from enum import Enum
 
 import pytest
 from proxy import response
@@ -105,3 +106,11 @@ def test_a_repeated_acquisition_still_reads(flaky, proxy, key, update, requests)
     proxy.once("POST /v1/leases", lambda forward: response(409, busy))
     assert update(flaky, key, increment, lock=True) == 1
     assert requests == ["POST /v1/leases", "PUT /v1/memory"]
+
+
+def test_a_key_that_is_an_enum_is_read_by_its_value(rf, key, update):
+    member = Enum("Keys", {"COUNT": key}, type=str).COUNT
+    rf.memory.write(key, 5)
+    seen = []
+    assert update(rf, member, lambda old: seen.append(old) or increment(old), lock=True) == 6
+    assert seen == [5]
