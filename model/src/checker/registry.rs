@@ -14,7 +14,7 @@ use crate::world::scenario::{self, similar};
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 23] = [
+    let models = [
         main,
         smaller::queue::scenarios::entries(),
         smaller::recovery::scenarios::entries(),
@@ -31,6 +31,7 @@ pub fn everything() -> Vec<Entry> {
         smaller::store::scenarios::entries(),
         smaller::updates::scenarios::entries(),
         smaller::update_queue::scenarios::entries(),
+        smaller::offers::scenarios::entries(),
         smaller::priorities::scenarios::entries(),
         smaller::fallback::scenarios::entries(),
         smaller::read_versions::scenarios::entries(),

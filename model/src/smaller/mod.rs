@@ -7,6 +7,7 @@
 //! | `fallback` | Starved updates that queue for the locks of their keys |
 //! | `files` | Writers that update one plain file |
 //! | `leadership` | The candidates and an observer of a leader election |
+//! | `offers` | A write that offers its lease to the next update at a server |
 //! | `power_cut` | A shared server that defers syncs, and loses power |
 //! | `priorities` | A slow update beside writers that never stop |
 //! | `queue` | The lock queue of etcd and ZooKeeper |
@@ -30,6 +31,7 @@ pub mod failover;
 pub(crate) mod fallback;
 pub mod files;
 pub mod leadership;
+pub(crate) mod offers;
 pub(crate) mod power_cut;
 mod primitives;
 pub mod priorities;

@@ -99,6 +99,7 @@ fn every_model_is_listed_checked_and_traced() {
         "store-numbers-restart",
         "update-trusts-refusal",
         "queued-inherits-late",
+        "offer-only-new-id",
         "priority-one-by-one",
         "fallback-unsorted",
         "read-version-not-advanced",

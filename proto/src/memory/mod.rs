@@ -12,6 +12,8 @@ mod fence;
 pub mod fencing;
 pub mod file;
 mod guarded;
+#[doc(hidden)]
+pub mod lease_check;
 mod operation;
 #[doc(hidden)]
 pub mod priority;

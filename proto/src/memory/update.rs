@@ -11,6 +11,8 @@
 //! The updates of one key in one process take turns in a [`queue`], which can spare them the read and the
 //! acquisition.
 
+#[doc(hidden)]
+pub mod offer;
 pub mod queue;
 
 use std::time::Duration;
