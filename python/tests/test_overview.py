@@ -32,7 +32,9 @@ def started(*arguments):
     """The URL that a command prints."""
     with subprocess.Popen([binary(), *arguments], stdout=subprocess.PIPE, text=True) as process:
         try:
-            yield process.stdout.readline().strip()
+            url = process.stdout.readline().strip()
+            assert url, "the command has failed"
+            yield url
         finally:
             process.kill()
 

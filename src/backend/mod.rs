@@ -27,6 +27,7 @@ mod write_check;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -264,6 +265,20 @@ impl Backend {
         Box::pin(async move {
             dispatch!(self, redlock => redlock.cluster.list(source).await, queue => (queue.list().await, 0))
         })
+    }
+
+    /// Only Redis nodes keep a server's list of its waiters.
+    pub(crate) async fn post_waiters(&self, server: &str, text: &str, ttl: Duration) {
+        if let Some(redlock) = self.as_redlock() {
+            redlock.cluster.post_waiters(server, text, ttl).await;
+        }
+    }
+
+    pub(crate) async fn posted_waiters(&self) -> BTreeMap<String, String> {
+        match self.as_redlock() {
+            Some(redlock) => redlock.cluster.posted_waiters().await,
+            None => BTreeMap::new(),
+        }
     }
 
     pub(crate) fn release_owner<'a>(&'a self, lock_name: &'a str, owner: Owner) -> BoxFuture<'a, Report> {

@@ -29,6 +29,12 @@ impl Label {
         format!("[agent {}] {purpose}", agent.replace("] ", "]_"))
     }
 
+    /// What a label stores of this text.
+    #[doc(hidden)]
+    pub fn text_of(text: &str) -> String {
+        one_line(text)
+    }
+
     /// The agent that a label's text names, if any, and the rest of the text.
     pub fn split(text: &str) -> (Option<&str>, &str) {
         let named = text.strip_prefix("[agent ");

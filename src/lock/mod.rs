@@ -16,6 +16,7 @@ mod min_hold_request;
 mod overview;
 mod parts;
 mod portable;
+mod posted_waiters;
 mod recovery;
 mod run;
 mod shared_guard;

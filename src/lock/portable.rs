@@ -18,6 +18,7 @@ use crate::proto::redlock::{LostReason, ReleaseOutcome};
 use crate::proto::values::validity::valid_until;
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 use crate::spans;
+use crate::sync::Mutex;
 
 /// The pause between releases that the service has not answered.
 const RELEASE_PAUSE: Duration = Duration::from_millis(250);
@@ -35,10 +36,12 @@ pub struct PortableLease {
     ttl: Ttl,
     since: Timestamp,
     valid_until: AtomicU64,
+    /// When the latest request that found the lease held was sent.
+    confirmed_at: Mutex<Option<Timestamp>>,
     /// The latest extension or check reached no quorum.
     unanswered: AtomicBool,
     /// Known only to the process that acquired the lease.
-    label: Option<Label>,
+    label: Mutex<Option<Label>>,
     /// The lease of the guard that this one was made from. The next waiter of this process waits for its end, instead
     /// of making an attempt that must fail.
     followed: Option<Lease>,
@@ -79,8 +82,9 @@ impl DistributedLock {
                 ttl,
                 since: self.inner.backend.clock().now(),
                 valid_until: AtomicU64::new(until.as_micros()),
+                confirmed_at: Mutex::default(),
                 unanswered: AtomicBool::new(false),
-                label: None,
+                label: Mutex::default(),
                 followed: None,
                 #[cfg(feature = "metrics")]
                 hold: None,
@@ -116,6 +120,13 @@ impl PortableLease {
         }
         let lease = guard.keep();
         let clock = locks.inner.backend.clock();
+        let label = label.map(|text| {
+            let token = if is_term { lease.token() } else { None };
+            Label::new(text, clock.unix_micros()).with_token(token)
+        });
+        // The validity counts from the grant's request, unless the service has rounded the TTL up.
+        let validity = valid_until(Timestamp::ORIGIN, ttl, locks.inner.backend.drift());
+        let sent = Timestamp::ORIGIN + lease.valid_until().since(validity);
         Self {
             lock_name: lease.resource().to_owned(),
             since: lease.granted(),
@@ -123,11 +134,9 @@ impl PortableLease {
             token: lease.token(),
             ttl,
             valid_until: AtomicU64::new(lease.valid_until().as_micros()),
+            confirmed_at: Mutex::new((sent <= lease.granted()).then_some(sent)),
             unanswered: AtomicBool::new(false),
-            label: label.map(|text| {
-                let token = if is_term { lease.token() } else { None };
-                Label::new(text, clock.unix_micros()).with_token(token)
-            }),
+            label: Mutex::new(label),
             followed,
             #[cfg(feature = "metrics")]
             hold: Some(crate::metrics::Hold::new(
@@ -165,14 +174,29 @@ impl PortableLease {
         self.valid_until().since(self.now())
     }
 
+    /// The time since this handle sent the latest request that found the lease held.
+    #[doc(hidden)]
+    pub fn confirmation_age(&self) -> Duration {
+        self.confirmed_at.lock().map_or(Duration::MAX, |sent| self.now().since(sent))
+    }
+
+    /// Gives the lease another label, which its next extension stores on Redis nodes.
+    #[doc(hidden)]
+    pub fn relabel(&self, text: &str) -> Label {
+        let label = Label::new(text, self.locks.inner.backend.clock().unix_micros());
+        *self.label.lock() = Some(label.clone());
+        label
+    }
+
     /// Asks the nodes whether the lock is still held, and learns of extensions by other processes.
     ///
     /// # Errors
     /// [`ExtendError::Lost`] if it is not held, [`ExtendError::NoQuorum`] if too few nodes answer.
     pub async fn verify(&self) -> Result<(), ExtendError> {
         let is_valid = !self.remaining().is_zero();
-        self.learn(self.locks.inner.backend.check(&self.lock_name, self.owner, self.ttl, is_valid).await)
-            .await
+        let sent = self.now();
+        let checked = self.locks.inner.backend.check(&self.lock_name, self.owner, self.ttl, is_valid).await;
+        self.learn(sent, checked).await
     }
 
     /// Extends the lock to at least `ttl` from now. Calls may overlap, also between processes.
@@ -184,8 +208,9 @@ impl PortableLease {
     pub async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         let ttl = checked_ttl(ttl, self.locks.inner.backend.drift())?;
         let span = spans::extend(&self.lock_name, self.owner);
+        let sent = self.now();
         let renewing = self.renew(ttl);
-        let extended = self.learn(renewing.instrument(span.clone()).await?).await;
+        let extended = self.learn(sent, renewing.instrument(span.clone()).await?).await;
         let outcome = match &extended {
             Ok(()) => "extended",
             Err(ExtendError::Lost(_)) => "lost",
@@ -210,8 +235,8 @@ impl PortableLease {
         let difference = drift.margin(self.ttl).saturating_sub(drift.margin(ttl));
         let padded = Ttl::from_millis(ttl.as_millis() + difference.as_millis() as u64).unwrap_or(self.ttl);
         let start = self.now();
-        let (mut status, report) =
-            backend.renew(&self.lock_name, self.owner, padded, self.label.clone()).await?;
+        let label = self.label.lock().clone();
+        let (mut status, report) = backend.renew(&self.lock_name, self.owner, padded, label).await?;
         if let LeaseStatus::Held(until) = &mut status {
             *until = (*until).min(valid_until(start, ttl, drift));
         }
@@ -283,13 +308,19 @@ impl PortableLease {
         self.hold.iter().for_each(|hold| hold.end(reason, self.now(), self.valid_until()));
     }
 
-    async fn learn(&self, (status, report): (LeaseStatus, Report)) -> Result<(), ExtendError> {
+    async fn learn(
+        &self,
+        sent: Timestamp,
+        (status, report): (LeaseStatus, Report),
+    ) -> Result<(), ExtendError> {
         if status != LeaseStatus::Lost {
             self.unanswered.store(status == LeaseStatus::Unknown, Ordering::Relaxed);
         }
         match status {
             LeaseStatus::Held(until) => {
                 self.valid_until.fetch_max(until.as_micros(), Ordering::AcqRel);
+                let mut confirmed_at = self.confirmed_at.lock();
+                *confirmed_at = confirmed_at.max(Some(sent));
                 Ok(())
             }
             LeaseStatus::Lost if self.locks.inner.backend.was_released(self.owner, &report).await => {

@@ -105,9 +105,25 @@ impl Idempotency {
         put: Put<'_>,
         others: &[Put<'_>],
     ) -> Result<(usize, KeyedWrite), StoreError> {
+        let (index, written, _) = self.commit_copy(store, put, others).await?;
+        Ok((index, written))
+    }
+
+    /// Like [`commit_all`](Self::commit_all). The last result is whether the store has applied this copy of the write,
+    /// which holds for at most one.
+    #[doc(hidden)]
+    pub async fn commit_copy(
+        &self,
+        store: &dyn Store,
+        put: Put<'_>,
+        others: &[Put<'_>],
+    ) -> Result<(usize, KeyedWrite, bool), StoreError> {
+        let answer = |index, committed| {
+            let is_original = matches!(committed, Committed::Applied { replayed: false, .. });
+            (index, self.interpret(committed), is_original)
+        };
         if !store.capabilities().transactions {
-            let committed = store.commit(&[put], self.operation_id()).await?;
-            return Ok((0, self.interpret(committed)));
+            return Ok(answer(0, store.commit(&[put], self.operation_id()).await?));
         }
         let request = self.request.as_bytes();
         let puts: Vec<_> = others.iter().chain([&put]).map(|put| put.receipt(request).stamped()).collect();
@@ -116,9 +132,9 @@ impl Idempotency {
         let outcome = [OUTCOME_HEADER, request, &version.to_be_bytes()].concat();
         let receipts = [(&self.receipt(put.key), Record::Version { request: *request, outcome })];
         Ok(match receipt::commit(store, &receipts, &puts, self.operation_id()).await? {
-            Reply::Committed(committed) => (committed.refusing_put(others.len()), self.interpret(committed)),
-            Reply::Decided(_, outcome) => (0, self.interpret_earlier(Earlier::Decided(outcome))),
-            Reply::Cancelled => (0, KeyedWrite::Cancelled),
+            Reply::Committed(committed) => answer(committed.refusing_put(others.len()), committed),
+            Reply::Decided(_, outcome) => (0, self.interpret_earlier(Earlier::Decided(outcome)), false),
+            Reply::Cancelled => (0, KeyedWrite::Cancelled, false),
         })
     }
 

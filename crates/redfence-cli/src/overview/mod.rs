@@ -29,7 +29,7 @@ pub(crate) struct OverviewArgs {
     /// With --open, the port [default: a free one].
     #[arg(long, requires = "open")]
     port: Option<u16>,
-    /// Only names and lock holders that contain this text.
+    /// Only names, lock holders and waiters that contain this text.
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
     /// The most items of each kind.

@@ -244,7 +244,10 @@ impl Session {
             .as_ref()
             .map_or_else(|| prefix.clone(), |project| lock_prefix(&project.directory, prefix));
         self.client.require(Right::Lock, prefix)?;
-        let listing = self.service.locks.list_indexed().await;
+        let mut listing = self.service.locks.list_indexed().await;
+        for (_, lock) in &mut listing.locks {
+            self.service.heirs.name_holder(lock);
+        }
         if listing.failed.len() > self.service.locks.quorum().spare() {
             let hint = "The lock service does not answer. Try again later.";
             return Err(Refusal::new("unavailable", hint).retry_after(5));

@@ -2,22 +2,24 @@
 
 mod cache;
 mod held_keys;
+mod lock_rows;
 mod queues;
 mod report;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::join_all;
 use redfence::DistributedLock;
 use redfence::health::HealthCheck;
+use redfence::lock::Listing;
 use redfence::lock::clock::{Clock, SystemClock};
-use redfence::lock::{self, Label, Listing, LockState};
 use redfence::memory::recipes::{Budget, BudgetError, Totals, budget_names, queue_names};
 use redfence::memory::{SharedMemory, Store};
 
+use crate::service::Service;
 use cache::Cache;
 use held_keys::held_keys;
+use lock_rows::{LockRows, OwnClients};
 use queues::queue_state;
 pub use report::{BudgetState, Health, HeldKey, HeldLock, Overview, QueueState, SectionSizes, TaskState};
 
@@ -27,13 +29,10 @@ pub const DEFAULT_LIMIT: usize = 100;
 /// How long a store that has failed its health check is read. One that only refuses writes still responds.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many locks are inspected at once.
-const CONCURRENCY: usize = 16;
-
 /// What to include.
 #[derive(Clone, Debug)]
 pub struct Selection {
-    /// Text that a name or a holder's label must contain.
+    /// Text that a name, or the label of a holder or waiter, must contain.
     pub filter: String,
     /// The maximum number of items in each section.
     pub limit: usize,
@@ -58,6 +57,7 @@ pub struct Collector {
     locks: DistributedLock,
     memory: Option<SharedMemory>,
     health: HealthCheck,
+    server: Option<OwnClients>,
     listing: Cache<Listing>,
     queues: Cache<Vec<String>>,
     budgets: Cache<Vec<String>>,
@@ -67,7 +67,21 @@ impl Collector {
     /// Without a store, there are no queues or budgets.
     pub fn new(locks: DistributedLock, store: Option<Arc<dyn Store>>, health: HealthCheck) -> Self {
         let memory = store.map(SharedMemory::shared);
-        Self { locks, memory, health, listing: Cache::new(), queues: Cache::new(), budgets: Cache::new() }
+        Self {
+            locks,
+            memory,
+            health,
+            server: None,
+            listing: Cache::new(),
+            queues: Cache::new(),
+            budgets: Cache::new(),
+        }
+    }
+
+    /// Also shows what only this server knows about its clients.
+    pub(crate) fn of_server(self, service: &Service) -> Self {
+        let server = OwnClients { heirs: Arc::clone(&service.heirs), waiters: Arc::clone(&service.waiters) };
+        Self { server: Some(server), ..self }
     }
 
     /// Reads the current state. An outage of the nodes or the store leaves the other's sections intact.
@@ -103,37 +117,9 @@ impl Collector {
         let (health, listing) = tokio::join!(self.lock_health(), self.listing.get(scan));
         overview.health = health;
         let listing = listing?;
-        let mut shown = Vec::new();
         overview.may_omit_classic_locks = listing.may_omit_classic;
-        for (name, lock) in &listing.locks {
-            let label = lock.label.as_ref().map_or("", |label| &label.text);
-            let matches = name.contains(&selection.filter) || label.contains(&selection.filter);
-            if matches && name.starts_with(prefix) && lock.state != LockState::Free {
-                let total = if is_leader_term(lock) {
-                    &mut overview.totals.leaders
-                } else {
-                    &mut overview.totals.locks
-                };
-                *total += 1;
-                shown.extend((*total <= selection.limit).then_some((name, lock)));
-            }
-        }
-        // Inspect each lock again, because the listing omits waiters and may be out of date.
-        for chunk in shown.chunks(CONCURRENCY) {
-            let inspections: Vec<_> = chunk.iter().map(|(name, _)| self.locks.inspect(name)).collect();
-            for (&(name, listed), nodes) in chunk.iter().zip(join_all(inspections).await) {
-                let lock = nodes
-                    .map_or_else(|_| listed.clone(), |nodes| lock::Overview::of(&nodes, self.locks.quorum()));
-                let (section, total) = match is_leader_term(listed) {
-                    true => (&mut overview.leaders, &mut overview.totals.leaders),
-                    false => (&mut overview.locks, &mut overview.totals.locks),
-                };
-                match lock.state {
-                    LockState::Free => *total -= 1,
-                    _ => section.push(held_lock(name, &lock)),
-                }
-            }
-        }
+        let rows = LockRows { locks: &self.locks, server: self.server.as_ref(), listing: &listing, prefix };
+        Box::pin(rows.add_to(overview, &selection.filter, selection.limit)).await;
         Ok(())
     }
 
@@ -212,40 +198,4 @@ impl Collector {
 
 fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_micros(SystemClock::default().unix_micros())
-}
-
-fn is_leader_term(lock: &lock::Overview) -> bool {
-    lock.label.as_ref().and_then(Label::term).is_some()
-}
-
-fn held_lock(name: &str, lock: &lock::Overview) -> HeldLock {
-    let parts = lock.label.as_ref().map(|label| match Label::split(&label.text) {
-        _ if is_leader_term(lock) => (None, label.text.as_str()),
-        // HTTP clients and commands write `NAME: PURPOSE`.
-        (None, text) => match text.split_once(": ") {
-            Some((agent, purpose)) => (Some(agent), purpose),
-            // Without a note, they write only the name.
-            None => (Some(text).filter(|text| !text.is_empty() && !text.contains(' ')), text),
-        },
-        named => named,
-    });
-    HeldLock {
-        name: name.to_owned(),
-        state: lock.state.to_string(),
-        agent: parts.and_then(|(agent, _)| agent).map(str::to_owned),
-        purpose: parts.map(|(_, purpose)| purpose.to_owned()),
-        ms_left: lock.remaining.map(|left| left.as_millis() as u64),
-        held_ms: lock
-            .label
-            .as_ref()
-            .map(|label| now().duration_since(label.since).unwrap_or_default().as_millis() as u64),
-        waiters: lock
-            .waiters
-            .iter()
-            .map(|waiter| match Label::split(&waiter.label.text) {
-                (Some(agent), purpose) => format!("{agent}: {purpose}"),
-                (None, text) => text.to_owned(),
-            })
-            .collect(),
-    }
 }

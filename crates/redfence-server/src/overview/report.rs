@@ -55,7 +55,8 @@ pub struct Health {
 pub struct HeldLock {
     /// The name of the lock or the election.
     pub name: String,
-    /// `held`, `unknown` or `not a lock`.
+    /// `held`, `unknown` or `not a lock`; or `shared` for a semaphore or a read-write lock whose waiters are kept out by
+    /// permits or readers, which have their own entries.
     pub state: String,
     /// The holder's name. A label that is only a name appears here and as the purpose.
     pub agent: Option<String>,
@@ -65,7 +66,7 @@ pub struct HeldLock {
     pub ms_left: Option<u64>,
     /// Milliseconds since it was acquired, by the wall clocks of its holder and this server. It needs a label.
     pub held_ms: Option<u64>,
-    /// The labels of the waiters, in order, one for each process. Redis only.
+    /// The labels of the waiters: first those in the wait list of Redis nodes, and then the other clients of servers.
     pub waiters: Vec<String>,
 }
 

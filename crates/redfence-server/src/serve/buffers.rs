@@ -28,6 +28,9 @@ pub(super) const BUFFERED_BYTES: &str = "http_server_buffered_bytes";
 /// Bodies up to this size are bounded by the number of connections, and are not counted.
 pub(super) const MAX_UNCOUNTED_BYTES: usize = 16 << 10;
 
+/// The largest value in a grant. A larger one would take long to encode beside the heartbeats, so it needs a read.
+pub(super) const MAX_GRANT_VALUE_BYTES: usize = 256 << 10;
+
 /// How long a client may take to read one large response or event.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -7,7 +7,7 @@ use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 
 use super::lease_id::LeaseId;
-use super::portable::{FoundLease, PortableHandle, Registry};
+use super::portable::{FoundLease, PortableHandle, QueuedUpdate, Registry};
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
@@ -26,6 +26,10 @@ pub(crate) enum ClientLease {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Lookup {
     Verified,
+    /// For a write that carries the lease's token. If it states its versions too, a recent confirmation is enough.
+    ForWrite {
+        states_versions: bool,
+    },
     /// For a caller that is about to contact the nodes anyway.
     Unverified,
     /// Likewise, for a release. If a node has the lease but no quorum confirms it, the lookup fails and releases it.
@@ -100,12 +104,27 @@ impl ClientLeases {
                 portable.verify().await?;
                 portable
             }
-            (FoundLease::Resumed(portable), Lookup::Verified) => {
+            (FoundLease::Registered(portable), Lookup::ForWrite { states_versions }) => {
+                // Updates that share a token are told apart only by their versions.
+                if !states_versions && portable.update.get().is_some() {
+                    return Err(Problem::invalid("a write under an inheritable lease needs If-Match"));
+                }
+                portable.verify_for_write(states_versions).await?;
+                portable
+            }
+            (FoundLease::Resumed(portable), Lookup::Verified | Lookup::ForWrite { .. }) => {
                 portable.check()?;
                 portable
             }
         };
         Ok(ClientLease::Portable(portable))
+    }
+
+    /// The client's portable lease with this ID, if this server has granted it and has not seen it end.
+    pub(super) fn granted_here(&self, id: &str, client: &Client) -> Option<Arc<PortableHandle>> {
+        let id = LeaseId::parse(id)?;
+        client.require(Right::Lock, &id.payload.lock_name).ok()?;
+        self.portable.granted(&id, client)
     }
 
     /// Fails unless the client's lease is still held. It also asks the nodes about a local lease, for a write
@@ -186,6 +205,19 @@ impl ClientLease {
             Self::Portable(portable) => portable.extend(ttl).await,
             Self::Local(service, held) => service.leases.extend(held, ttl).await,
         }
+    }
+
+    /// For a locked update that has a turn, and so can pass the lease on.
+    pub(super) fn queued_update(&self) -> Option<&QueuedUpdate> {
+        match self {
+            Self::Portable(portable) => portable.update.get().map(Arc::as_ref),
+            Self::Local(..) => None,
+        }
+    }
+
+    /// Whether an heir has the lease, under another ID.
+    pub(super) fn is_passed_on(&self) -> bool {
+        matches!(self, Self::Portable(portable) if portable.is_passed_on())
     }
 
     pub(super) async fn release(&self) -> ReleaseOutcome {

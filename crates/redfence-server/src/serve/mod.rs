@@ -273,7 +273,8 @@ impl Server {
                 service.locks.clone(),
                 options.store_in_overview.then(|| Arc::clone(service.memory.store())),
                 health.clone(),
-            ),
+            )
+            .of_server(&service),
             health,
             parked: parked::ParkedAcquisitions::new(client_leases),
             service: Arc::clone(&service),

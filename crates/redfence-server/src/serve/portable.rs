@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use redfence::lock::PortableLease;
 use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome, Timestamp};
+use redfence_proto::memory::lease_check;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::lease_id::{LeaseId, LeasePayload, Signature, is_secret};
@@ -58,17 +59,28 @@ struct RegistryEntries {
 pub(crate) struct PortableHandle {
     registry: Arc<Registry>,
     pub(super) id: LeaseId,
-    lease: PortableLease,
+    /// Shared with the handles of its heirs.
+    lease: Arc<PortableLease>,
+    /// Set if its holder is a locked update that has a turn.
+    pub(super) update: OnceLock<Arc<QueuedUpdate>>,
     status: watch::Sender<LeaseStatus>,
     created: Timestamp,
     /// When the nodes were last asked about it, in microseconds; 0 if never.
     last_checked: AtomicU64,
 }
 
+/// What the locked updates that can pass a lease to each other have in common.
+pub(super) struct QueuedUpdate {
+    pub(super) key: String,
+    pub(super) queue_name: String,
+}
+
 #[derive(Clone, Copy, Default)]
 struct LeaseStatus {
     extensions: u64,
     end: Option<LostReason>,
+    /// The lease goes on under another ID, so this one must not release it.
+    is_passed_on: bool,
 }
 
 /// How a lease was found.
@@ -127,10 +139,25 @@ impl Registry {
         let hold_until = self.wall_clock().saturating_add(hold);
         let payload =
             LeasePayload { lock_name: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
-        let portable = self.new_handle(payload.sign(lease.owner(), &client.name), lease);
+        Some(self.register(payload.sign(lease.owner(), &client.name), Arc::new(lease), permit))
+    }
+
+    fn register(
+        self: &Arc<Self>,
+        id: LeaseId,
+        lease: Arc<PortableLease>,
+        permit: OwnedSemaphorePermit,
+    ) -> Arc<PortableHandle> {
+        let portable = self.new_handle(id, lease);
         self.entries().held.insert(portable.id.signature, (Arc::clone(&portable), permit));
         tokio::spawn(Arc::clone(&portable).monitor());
-        Some(portable)
+        portable
+    }
+
+    /// The lease with this ID, if this server has granted it to the client, and has not seen it end.
+    pub(super) fn granted(&self, id: &LeaseId, client: &Client) -> Option<Arc<PortableHandle>> {
+        let portable = Arc::clone(&self.entries().held.get(&id.signature)?.0);
+        id.is_signed_by(portable.lease.owner(), &client.name).then_some(portable)
     }
 
     /// Verifies an id. One that is forged, or unknown for any other reason, reads as released.
@@ -143,9 +170,7 @@ impl Registry {
         client: &Client,
         is_release: bool,
     ) -> Result<FoundLease, ExtendError> {
-        let registered = self.entries().held.get(&id.signature).map(|(portable, _)| Arc::clone(portable));
-        if let Some(portable) = registered.filter(|known| id.is_signed_by(known.lease.owner(), &client.name))
-        {
+        if let Some(portable) = self.granted(&id, client) {
             return Ok(FoundLease::Registered(portable));
         }
         let ended = self
@@ -178,17 +203,18 @@ impl Registry {
         }
         let overdue = (*hold_until <= self.wall_clock()).then_some(LostReason::MaxHold);
         match resumed {
-            Ok(lease) => Ok(FoundLease::Resumed(self.new_handle(id, lease))),
+            Ok(lease) => Ok(FoundLease::Resumed(self.new_handle(id, Arc::new(lease)))),
             Err(error @ ExtendError::NoQuorum { .. }) if overdue.is_none() => Err(error),
             Err(_) => Err(ExtendError::Lost(ended.or(overdue).unwrap_or(LostReason::Released))),
         }
     }
 
-    fn new_handle(self: &Arc<Self>, id: LeaseId, lease: PortableLease) -> Arc<PortableHandle> {
+    fn new_handle(self: &Arc<Self>, id: LeaseId, lease: Arc<PortableLease>) -> Arc<PortableHandle> {
         Arc::new(PortableHandle {
             registry: Arc::clone(self),
             id,
             lease,
+            update: OnceLock::new(),
             status: watch::Sender::default(),
             created: self.service.clock.now(),
             last_checked: AtomicU64::new(0),
@@ -254,6 +280,14 @@ impl PortableHandle {
         self.check()
     }
 
+    /// Like [`verify`](Self::verify) for a write that carries the token, unless a recent confirmation is enough.
+    pub(super) async fn verify_for_write(&self, states_version: bool) -> Result<(), ExtendError> {
+        if lease_check::is_due(self.lease.confirmation_age(), states_version) || self.validity().is_zero() {
+            return self.verify().await;
+        }
+        self.check()
+    }
+
     /// Extends the lease for a heartbeat, but not beyond its maximum hold.
     pub(super) async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         // If the known validity has ended, verify the lease first. The lock's keys outlast the validity by
@@ -274,9 +308,51 @@ impl PortableHandle {
         self.check()
     }
 
+    /// Ends this ID, and continues the lease under a new one. `None` if the lease has ended, or is past the first half
+    /// of its TTL. The caller must release the result, or deliver it to an heir.
+    pub(super) fn pass_on(&self, client: &Client) -> Option<Arc<Self>> {
+        if self.validity() < self.id.payload.ttl / 2 {
+            return None;
+        }
+        // The registry stays locked, so that the monitor cannot remove the lease with its permit.
+        let mut entries = self.registry.entries();
+        let is_passed_on = entries.held.contains_key(&self.id.signature)
+            && self.status.send_if_modified(|status| {
+                let is_first = status.end_once(LostReason::Released);
+                status.is_passed_on |= is_first;
+                is_first
+            });
+        if !is_passed_on {
+            return None;
+        }
+        let permit = entries.note_end(self.id.signature, LostReason::Released)?;
+        drop(entries);
+        // The heir's maximum hold begins now, which also makes the ID a new one.
+        let held_for = self.registry.service.clock.now().since(self.created).as_millis().max(1);
+        let hold_until = self.id.payload.hold_until.saturating_add(Duration::from_millis(held_for as u64));
+        let id = LeasePayload { hold_until, ..self.id.payload.clone() }.sign(self.owner(), &client.name);
+        let heir = self.registry.register(id, Arc::clone(&self.lease), permit);
+        if let Some(update) = self.update.get() {
+            heir.update.get_or_init(|| Arc::clone(update));
+        }
+        Some(heir)
+    }
+
+    /// Makes this server name an heir as the holder.
+    pub(super) fn relabel(&self, text: &str) {
+        self.registry.service.heirs.insert(self.owner(), self.lease.relabel(text));
+    }
+
+    pub(super) fn is_passed_on(&self) -> bool {
+        self.status.borrow().is_passed_on
+    }
+
     pub(super) async fn release(&self) -> ReleaseOutcome {
         let overdue = self.check().is_err();
         self.end(LostReason::Released);
+        if self.is_passed_on() {
+            return ReleaseOutcome::NotHeld;
+        }
         let outcome = self.lease.release().await.outcome;
         if overdue { ReleaseOutcome::NotHeld } else { outcome }
     }
@@ -292,7 +368,7 @@ impl PortableHandle {
         let clock = &self.registry.service.clock;
         loop {
             let validity = self.validity();
-            let LeaseStatus { extensions, end } = *status.borrow_and_update();
+            let LeaseStatus { extensions, end, .. } = *status.borrow_and_update();
             match end {
                 Some(reason) => return Err(reason),
                 None if extensions > known => return Ok(()),
@@ -362,15 +438,29 @@ impl PortableHandle {
 
     /// Returns false if the lease had ended already.
     fn end(&self, reason: LostReason) -> bool {
-        let first = self
-            .status
-            .send_if_modified(|status| status.end.is_none() && status.end.replace(reason).is_none());
-        if first {
-            let mut entries = self.registry.entries();
-            entries.held.remove(&self.id.signature);
-            entries.ended.truncate(MAX_ENDED_LEASES - 1);
-            entries.ended.push_front((self.id.signature, reason));
+        let is_first = self.status.send_if_modified(|status| status.end_once(reason));
+        if is_first {
+            self.registry.service.heirs.remove(self.owner());
+            self.registry.entries().note_end(self.id.signature, reason);
         }
-        first
+        is_first
+    }
+}
+
+impl LeaseStatus {
+    /// Returns false if the lease had ended already.
+    fn end_once(&mut self, reason: LostReason) -> bool {
+        let is_first = self.end.is_none();
+        self.end.get_or_insert(reason);
+        is_first
+    }
+}
+
+impl RegistryEntries {
+    /// Returns the lease's share of `--max-leases`.
+    fn note_end(&mut self, signature: Signature, reason: LostReason) -> Option<OwnedSemaphorePermit> {
+        self.ended.truncate(MAX_ENDED_LEASES - 1);
+        self.ended.push_front((signature, reason));
+        self.held.remove(&signature).map(|(_, permit)| permit)
     }
 }

@@ -8,7 +8,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use redfence::ReleaseOutcome;
+use futures_util::future::join;
+use redfence::{Owner, ReleaseOutcome};
 use redfence_proto::wait::retry::Backoff;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
@@ -16,6 +17,7 @@ use tracing::Instrument;
 use super::lease::{ClientLease, ClientLeases, Lookup};
 use super::lease_id::LeaseId;
 use crate::service::client::Client;
+use crate::service::update_queues::UpdateQueues;
 
 const LOOKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
 
@@ -31,6 +33,13 @@ pub(super) struct Releases {
     pending: Mutex<HashSet<Request>>,
     /// Those that their clients do not await, by lease ID.
     unawaited: Mutex<HashMap<String, Unawaited>>,
+    /// The locked updates that can inherit a lease. A release ends the turn of its holder.
+    pub(super) updates: UpdateQueues<Undelivered>,
+}
+
+/// The name of a locked update's turn.
+pub(super) fn turn_of(owner: Owner) -> [u8; 16] {
+    owner.to_bits().to_be_bytes()
 }
 
 struct Unawaited {
@@ -65,7 +74,8 @@ impl Drop for Undelivered {
 
 impl Releases {
     pub(super) fn new(leases: ClientLeases, max_ttl: Duration) -> Arc<Self> {
-        Arc::new(Self { leases, max_ttl, pending: Mutex::default(), unawaited: Mutex::default() })
+        let updates = UpdateQueues::new(Arc::clone(&leases.service.clock), true);
+        Arc::new(Self { leases, max_ttl, pending: Mutex::default(), unawaited: Mutex::default(), updates })
     }
 
     pub(super) async fn release(self: &Arc<Self>, id: String, client: Client) -> ReleaseOutcome {
@@ -91,7 +101,8 @@ impl Releases {
         Undelivered { releases: Arc::clone(self), leases }
     }
 
-    fn begin_for(self: &Arc<Self>, lease: ClientLease) {
+    /// Begins the release of a lease that was found.
+    pub(super) fn begin_for(self: &Arc<Self>, lease: ClientLease) {
         let id = lease.id().to_owned();
         let ended = CancellationToken::new();
         let unawaited = Unawaited { lock_name: lease.lock_name().to_owned(), ended: ended.clone() };
@@ -120,9 +131,20 @@ impl Releases {
     }
 
     async fn end(&self, lease: &ClientLease) -> ReleaseOutcome {
-        let outcome = lease.release().await;
-        self.leases.service.reservations.release(lease.fence()).await;
+        // The release is polled first, so the next update's attempt leaves right behind it.
+        let (outcome, ()) = join(lease.release(), async { self.end_turn(lease) }).await;
+        if !lease.is_passed_on() {
+            self.leases.service.reservations.release(lease.fence()).await;
+        }
         outcome
+    }
+
+    fn end_turn(&self, lease: &ClientLease) {
+        if let Some(update) = lease.queued_update()
+            && !lease.is_passed_on()
+        {
+            self.updates.end_turn(&update.queue_name, &turn_of(lease.owner()));
+        }
     }
 
     /// `None` if the lookup has failed, and must be repeated.

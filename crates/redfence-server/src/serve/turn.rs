@@ -9,7 +9,7 @@ use redfence_proto::memory::priority::{self, Obstacle};
 
 use super::headers::{duration_header, flag_header, requested_wait, single_header};
 use super::problem::Problem;
-use super::state::ServerState;
+use super::state::{LEASE_HEADER, ServerState};
 use crate::service::client::{Client, Right};
 use crate::service::keys::checked_client_key;
 use crate::service::turns::{Caller, Wanted};
@@ -47,30 +47,44 @@ pub(super) fn turn_name(headers: &HeaderMap) -> Result<Option<Caller<'_>>, Probl
 }
 
 /// Waits until the read of a key may run. A client that could not write the key gets no turn.
+///
+/// A value that the read inherits is added to the request's extensions.
 pub(super) async fn wait_for_turn(server: &ServerState, request: &mut Request) -> Result<(), Problem> {
     let Some(caller) = turn_name(request.headers())? else { return Ok(()) };
     let name = caller.name.to_vec();
     let priority = wanted_priority(server, request.headers(), caller.renews)?;
     let wait = requested_wait(request.headers())?;
+    // The store must see a read under a lease.
+    let inherits =
+        flag_header(request.headers(), "Redfence-Inherit")? && !request.headers().contains_key(LEASE_HEADER);
     let client: Client = request.extract_parts().await?;
     let Ok(Path(key)) = request.extract_parts::<Path<String>>().await else { return Ok(()) };
     if !client.can(Right::Read, &key) || !client.can(Right::Write, &key) || checked_client_key(&key).is_err()
     {
         return Ok(());
     }
-    as_waiter(server, wait, |wait| server.turns.begin(&key, &name, priority, wait)).await
+    let heir_of = inherits.then_some(client.name);
+    let begin = |wait| server.turns.begin_as_heir(&key, &name, priority, wait, heir_of);
+    if let Some(inherited) = as_waiter(server, wait, begin).await? {
+        request.extensions_mut().insert(inherited);
+    }
+    Ok(())
 }
 
-/// Runs `begin` with the time for which this request may wait.
-pub(super) async fn as_waiter<F: Future<Output = Result<(), Obstacle>>>(
+/// Runs `begin` with the time for which this request may wait. At shutdown, it goes on with the default.
+pub(super) async fn as_waiter<T: Default, F: Future<Output = Result<T, Obstacle>>>(
     server: &ServerState,
     requested: Option<Duration>,
     begin: impl FnOnce(Duration) -> F,
-) -> Result<(), Problem> {
+) -> Result<T, Problem> {
     let permit = server.capacity.turn_waiters.try_acquire();
     let longest = if permit.is_ok() { MAX_RESERVATION_WAIT } else { Duration::ZERO };
     let begun = server.stop.run_until_cancelled(begin(requested.unwrap_or(longest).min(longest))).await;
-    let Some(Err(obstacle)) = begun else { return Ok(()) };
+    let obstacle = match begun {
+        None => return Ok(T::default()),
+        Some(Ok(result)) => return Ok(result),
+        Some(Err(obstacle)) => obstacle,
+    };
     let detail = "other writers of this key have their turn: read again, or read without Redfence-Turn";
     let reason = (obstacle == Obstacle::Reservation).then(|| "reserved".to_owned());
     Err(Problem::new(StatusCode::CONFLICT, "contended", detail).with(|document| document.reason = reason))

@@ -9,7 +9,7 @@ use redfence::lock::report::{NodeError, NodeReport};
 use redfence::lock::{Inspection, Label, LockGuard, LockRequest, LockState, Overview, PortableLease};
 use redfence_proto::Ttl;
 use redfence_proto::primitives::rwlock::parse_reader;
-use redfence_proto::primitives::semaphore::parse_permit;
+use redfence_proto::primitives::semaphore::{parse_permit, queue_name};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Service;
@@ -132,15 +132,15 @@ impl LockTarget<'_> {
         let guard = match self.kind {
             LeaseKind::Read => {
                 let request = with_options!(locks.read(self.name), options, wait);
-                let reader = self.unless_stopping(Box::pin(request.acquire())).await?;
+                let reader = self.wait_for(&options, Box::pin(request.acquire())).await?;
                 barrier = reader.barrier().cloned();
                 reader.into_inner()
             }
             LeaseKind::Write => {
                 let request = with_options!(locks.write(self.name), options, wait);
-                self.unless_stopping(Box::pin(request.acquire())).await?.into_inner()
+                self.wait_for(&options, Box::pin(request.acquire())).await?.into_inner()
             }
-            _ => self.unless_stopping(Box::pin(self.request(&options, wait)?.acquire())).await?,
+            _ => self.wait_for(&options, Box::pin(self.request(&options, wait)?.acquire())).await?,
         };
         let options = self.with_granted_ttl(options, &guard).await;
         let permit = permit.pop().ok_or(NotAcquired::TooManyLeases)?;
@@ -156,7 +156,7 @@ impl LockTarget<'_> {
         let LeaseKind::All(names) = &self.kind else { return Ok(vec![self.acquire(options, wait).await?]) };
         let permits = self.take_permits(&options.holder)?;
         let request = with_options!(self.service.locks.lock_all(names), options, wait);
-        let guards = self.unless_stopping(Box::pin(request.acquire())).await?.into_guards();
+        let guards = self.wait_for(&options, Box::pin(request.acquire())).await?.into_guards();
         if let Some(guard) = guards.first() {
             options = self.with_granted_ttl(options, guard).await;
         }
@@ -176,9 +176,11 @@ impl LockTarget<'_> {
         let leases = match &self.kind {
             LeaseKind::All(names) => {
                 let request = with_options!(self.service.locks.lock_all(names), options, wait);
-                self.unless_stopping(Box::pin(request.acquire_portable())).await?
+                self.wait_for(options, Box::pin(request.acquire_portable())).await?
             }
-            _ => vec![self.unless_stopping(Box::pin(self.request(options, wait)?.acquire_portable())).await?],
+            _ => {
+                vec![self.wait_for(options, Box::pin(self.request(options, wait)?.acquire_portable())).await?]
+            }
         };
         Ok(leases.into_iter().zip(permits).collect())
     }
@@ -217,10 +219,24 @@ impl LockTarget<'_> {
         (0..count).map(permit).collect()
     }
 
-    async fn unless_stopping<T>(
+    /// The locks in whose wait lists this request can be.
+    fn awaited_locks(&self) -> Vec<String> {
+        match &self.kind {
+            LeaseKind::All(names) => names.iter().cloned().collect(),
+            LeaseKind::Permit(_) => vec![queue_name(self.name)],
+            _ => vec![self.name.to_owned()],
+        }
+    }
+
+    /// Shows the request to operators while it waits. A shutdown ends the wait.
+    async fn wait_for<T>(
         &self,
+        options: &LeaseOptions,
         acquiring: impl Future<Output = Result<T, AcquireError>>,
     ) -> Result<T, NotAcquired> {
+        let may_hold = self.kind.holds_while_waiting() || matches!(self.kind, LeaseKind::Permit(_));
+        let acquiring =
+            self.service.waiters.list_during(|| self.awaited_locks(), &options.holder, may_hold, acquiring);
         tokio::select! {
             biased;
             acquired = acquiring => acquired.map_err(NotAcquired::Lock),
@@ -231,7 +247,9 @@ impl LockTarget<'_> {
     /// The state of the lock, overall and on each node.
     pub(crate) async fn inspect(&self) -> Result<(Overview, NodeViews), ConfigError> {
         let nodes = self.service.locks.inspect(self.name).await?;
-        Ok((Overview::of(&nodes, self.service.locks.quorum()), nodes.into_iter().collect()))
+        let mut overview = Overview::of(&nodes, self.service.locks.quorum());
+        self.service.heirs.name_holder(&mut overview);
+        Ok((overview, nodes.into_iter().collect()))
     }
 
     /// The holder's label. The nodes are asked unless this process holds the lock.

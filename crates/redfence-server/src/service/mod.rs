@@ -12,6 +12,7 @@ pub(crate) mod embedder;
 pub(crate) mod embeddings;
 mod guard_queues;
 pub(crate) mod guarded_write;
+pub(crate) mod heirs;
 mod history;
 pub(crate) mod json_size;
 pub(crate) mod keys;
@@ -29,9 +30,11 @@ pub(crate) mod search;
 mod test_service;
 pub(crate) mod transactions;
 pub(crate) mod turns;
+pub(crate) mod update_queues;
 pub(crate) mod versions;
 #[cfg(test)]
 pub(crate) mod virtual_clock;
+pub(crate) mod waiters;
 mod workers;
 pub(crate) mod write;
 pub(crate) mod write_count;
@@ -49,9 +52,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use guard_queues::GuardQueues;
+use heirs::Heirs;
 use leases::LocalLeases;
 use reservations::Reservations;
 use turns::Turns;
+use waiters::Waiters;
 use workers::StoreWorkers;
 
 /// How long cancelled tasks may keep the store open at shutdown.
@@ -67,6 +72,8 @@ pub(crate) struct Service {
     pub(crate) turns: Turns,
     guard_queues: GuardQueues,
     pub(crate) leases: Arc<LocalLeases>,
+    pub(crate) heirs: Arc<Heirs>,
+    pub(crate) waiters: Arc<Waiters>,
     pub(crate) workers: StoreWorkers,
     /// One permit for each held or pending lease.
     lease_permits: Arc<Semaphore>,
@@ -86,9 +93,12 @@ impl Service {
         tokio::spawn(stop.clone().run_until_cancelled_owned(purging));
         let memory = SharedMemory::shared(store).with_locks(locks.clone());
         let reservations = Reservations::new(Arc::clone(memory.store()), Arc::clone(&clock), stop.clone());
+        let leases = Arc::new(LocalLeases::new(Arc::clone(&clock), stop.clone()));
         Self {
-            leases: Arc::new(LocalLeases::new(Arc::clone(&clock), stop.clone())),
+            waiters: Waiters::new(locks.clone(), Arc::clone(&clock), leases.server_id.clone()),
+            leases,
             turns: Turns::new(Arc::clone(memory.store()), Arc::clone(&clock)),
+            heirs: Arc::default(),
             guard_queues: GuardQueues::new(Arc::clone(&clock)),
             clock,
             memory,

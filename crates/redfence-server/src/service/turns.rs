@@ -3,16 +3,16 @@
 //! A turn begins with a read. It ends when the key is written, when its client gives it up, or after its time. A turn
 //! with a [`Priority`] also delays the updates of other processes.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::lock::clock::{Clock, Entropy, SystemEntropy};
 use redfence::memory::{Priority, Store, StoreError};
 use redfence_proto::Timestamp;
 use redfence_proto::memory::priority::{Obstacle, Request};
-use tokio::sync::Notify;
 
+use super::update_queues::{Entry, Position, UpdateQueues, Written};
 use super::versions::has_changed;
 
 /// How long a turn without priority lasts, and how long a lock holder's read waits for turns.
@@ -45,44 +45,14 @@ pub(crate) struct Turns {
     store: Arc<dyn Store>,
     clock: Arc<dyn Clock>,
     entropy: SystemEntropy,
-    queues: Mutex<HashMap<String, Arc<Queue>>>,
-}
-
-#[derive(Default)]
-struct Queue {
-    /// Held by the client that is next. Tokio's mutex is fair.
-    order: tokio::sync::Mutex<()>,
-    current: Mutex<Option<Turn>>,
-    ended: Notify,
-}
-
-type Next<'a> = tokio::sync::MutexGuard<'a, ()>;
-
-struct Turn {
-    name: Vec<u8>,
-    deadline: Timestamp,
-    /// The version that it has read.
-    version: Option<u64>,
-}
-
-impl Queue {
-    fn current(&self) -> MutexGuard<'_, Option<Turn>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The remaining time and the version of the current turn.
-    fn running(&self, now: Timestamp) -> Option<(Duration, Option<u64>)> {
-        let current = self.current();
-        current
-            .as_ref()
-            .filter(|turn| now < turn.deadline)
-            .map(|turn| (turn.deadline.since(now), turn.version))
-    }
+    /// By key. These updates have no lease to pass on.
+    pub(crate) queues: UpdateQueues<Infallible>,
 }
 
 impl Turns {
     pub(super) fn new(store: Arc<dyn Store>, clock: Arc<dyn Clock>) -> Self {
-        Self { store, clock, entropy: SystemEntropy::default(), queues: Mutex::default() }
+        let queues = UpdateQueues::new(Arc::clone(&clock), false);
+        Self { store, clock, entropy: SystemEntropy::default(), queues }
     }
 
     /// Begins the turn of the update `name` within `wait`. With a `priority`, it lasts that long.
@@ -93,25 +63,43 @@ impl Turns {
         priority: Option<Wanted>,
         wait: Duration,
     ) -> Result<(), Obstacle> {
-        let queue = self.queue(key);
-        let now = self.clock.now();
+        self.begin_as_heir(key, name, priority, wait, None).await.map(drop)
+    }
+
+    /// The same. Returns the value of the previous turn, if the client `heir_of` wrote it, and it needs no read.
+    pub(crate) async fn begin_as_heir(
+        &self,
+        key: &str,
+        name: &[u8],
+        priority: Option<Wanted>,
+        wait: Duration,
+        heir_of: Option<Arc<str>>,
+    ) -> Result<Option<Written>, Obstacle> {
+        let until = self.clock.now() + wait;
         // A read must wait neither for its own turn, nor for the updates that wait for its priority.
-        let has_turn = queue.current().as_ref().is_some_and(|turn| turn.name == name && now < turn.deadline);
+        let has_turn = !self.queues.time_left(key, name).is_zero();
         let is_first =
             has_turn || (priority.is_some() && self.priority_holder(key).await.as_deref() == Some(name));
-        let _next = match is_first {
-            true => None,
-            false => Some(self.become_next(&queue, key, wait).await.ok_or(Obstacle::Update)?),
-        };
+        let mut entry = None;
+        if !is_first {
+            // Others can write while an update waits for its priority.
+            let heir_of = if priority.is_some() { None } else { heir_of };
+            entry = Some(self.become_first(key, heir_of, wait).await.ok_or(Obstacle::Update)?);
+        }
         if let Some(wanted) = priority {
-            self.take_priorities(&[key], name, wanted, now + wait).await?;
+            self.take_priorities(&[key], name, wanted, until).await?;
         }
-        let deadline = self.clock.now() + priority.map_or(SHORT_TURN, |wanted| wanted.length);
-        let mut current = queue.current();
-        if !has_turn || current.as_ref().is_some_and(|turn| turn.name == name) {
-            *current = Some(Turn { name: name.to_vec(), deadline, version: None });
+        let length = priority.map_or(SHORT_TURN, |wanted| wanted.length);
+        match entry {
+            Some(mut entry) => {
+                let inherited = entry.begin().value;
+                entry.take_turn(name, length, inherited.as_ref().map(|written| written.version));
+                return Ok(inherited);
+            }
+            None if has_turn => self.queues.extend_turn(key, name, length),
+            None => self.queues.seize_turn(key, name, length),
         }
-        Ok(())
+        Ok(None)
     }
 
     /// The name of the update that has the key's priority. `None` also if the store fails.
@@ -128,31 +116,11 @@ impl Turns {
         max_hold: Duration,
     ) -> Result<(), StoreError> {
         if Priority::renew_all(&*self.store, keys, name, length, max_hold).await? {
-            for queue in keys.iter().filter_map(|key| self.existing_queue(key)) {
-                if let Some(turn) = queue.current().as_mut().filter(|turn| turn.name == name) {
-                    turn.deadline = self.clock.now() + length;
-                }
+            for key in keys {
+                self.queues.extend_turn(key, name, length);
             }
         }
         Ok(())
-    }
-
-    /// Records what a turn has read, because its write may go to another server.
-    pub(crate) fn note_version(&self, key: &str, name: &[u8], version: u64) {
-        if let Some(queue) = self.existing_queue(key)
-            && let Some(turn) = queue.current().as_mut().filter(|turn| turn.name == name)
-        {
-            turn.version = Some(version);
-        }
-    }
-
-    /// Ends the turn of `name` on this server, if it is the current one.
-    pub(super) fn end(&self, key: &str, name: &[u8]) {
-        if let Some(queue) = self.existing_queue(key)
-            && queue.current().take_if(|turn| turn.name == name).is_some()
-        {
-            queue.ended.notify_one();
-        }
     }
 
     /// Ends the turn of `name`, and its priority.
@@ -166,42 +134,56 @@ impl Turns {
         // If this fails, the priorities expire.
         let _ = Priority::give_up_all(&*self.store, &priorities, name).await;
         for key in keys {
-            self.end(key, name);
+            self.queues.end_turn(key, name);
         }
     }
 
     /// Waits briefly for the updates that are queued, which a series of lock holders would otherwise starve.
     pub(super) async fn give_way(&self, key: &str) {
-        if let Some(queue) = self.existing_queue(key) {
-            self.become_next(&queue, key, SHORT_TURN).await;
+        if self.queues.is_in_use(key) {
+            self.become_first(key, None, SHORT_TURN).await;
         }
     }
 
-    /// `None` unless the earlier turns end within `wait`. No later one begins until the guard is dropped.
-    async fn become_next<'a>(&self, queue: &'a Queue, key: &str, wait: Duration) -> Option<Next<'a>> {
+    /// `None` unless the earlier turns end within `wait`. No later one begins while the entry is first.
+    async fn become_first<'a>(
+        &'a self,
+        key: &'a str,
+        heir_of: Option<Arc<str>>,
+        wait: Duration,
+    ) -> Option<Entry<'a, Infallible>> {
+        let entry = self.queues.join(key, heir_of);
         tokio::select! {
             biased;
-            next = self.wait_until_free(queue, key) => Some(next),
+            () = self.wait_until_first(&entry, key) => Some(entry),
             () = self.clock.sleep(wait) => None,
         }
     }
 
-    async fn wait_until_free<'a>(&self, queue: &'a Queue, key: &str) -> Next<'a> {
-        let next = queue.order.lock().await;
+    async fn wait_until_first(&self, entry: &Entry<'_, Infallible>, key: &str) {
         let mut pause = FIRST_PAUSE;
-        while let Some((left, _)) = queue.running(self.clock.now()) {
+        loop {
+            let left = match entry.position() {
+                Position::First => return,
+                Position::Next { left, .. } => left,
+                Position::Behind => {
+                    entry.moved().await;
+                    continue;
+                }
+            };
             tokio::select! {
                 biased;
-                () = queue.ended.notified() => continue,
+                () = entry.moved() => continue,
                 () = self.clock.sleep(pause.min(left)) => pause = MAX_PAUSE.min(pause * 2),
             }
-            if let Some((_, Some(read))) = queue.running(self.clock.now())
+            // The turn's write may have gone to another server.
+            if let Position::Next { version: Some(read), .. } = entry.position()
                 && has_changed(&*self.store, key, read).await.unwrap_or(false)
+                && matches!(entry.position(), Position::Next { version, .. } if version == Some(read))
             {
-                *queue.current() = None;
+                entry.end_current_turn();
             }
         }
-        next
     }
 
     /// Waits until `name` has the priorities of all keys, and none is reserved. If the store fails, the update goes on
@@ -232,27 +214,6 @@ impl Turns {
                 return Err(obstacle);
             }
         }
-    }
-
-    fn queue(&self, key: &str) -> Arc<Queue> {
-        let mut queues = self.queues();
-        if let Some(queue) = queues.get(key) {
-            return Arc::clone(queue);
-        }
-        if queues.len() == queues.capacity() {
-            // Before the map grows, drop the queues that have neither a waiter nor a turn.
-            let now = self.clock.now();
-            queues.retain(|_, queue| Arc::strong_count(queue) > 1 || queue.running(now).is_some());
-        }
-        Arc::clone(queues.entry(key.to_owned()).or_default())
-    }
-
-    fn existing_queue(&self, key: &str) -> Option<Arc<Queue>> {
-        self.queues().get(key).cloned()
-    }
-
-    fn queues(&self) -> MutexGuard<'_, HashMap<String, Arc<Queue>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,6 +3,7 @@
 //! A refusal must hold for every copy of the request, including one still in flight through another
 //! server. One that [is not final](KeyedWrite::is_final) is cancelled before the client receives it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redfence::FencingToken;
@@ -40,6 +41,11 @@ pub(crate) trait Transaction: Sync {
         others: &[Put<'_>],
     ) -> impl Future<Output = Result<(usize, KeyedWrite), Self::Error>> + Send;
 
+    /// Whether the latest commit has written one value, and was not the repetition of another send.
+    fn is_original(&self) -> bool {
+        false
+    }
+
     /// The result of an earlier send, if one was applied.
     fn recall(&self) -> impl Future<Output = Result<Option<KeyedWrite>, Self::Error>> + Send;
 
@@ -71,6 +77,9 @@ pub(crate) struct Write<'a, T> {
     pub(crate) waits_if_reserved: bool,
     /// The update whose [turns](super::turns) this write ends.
     pub(crate) turn: Option<Caller<'a>>,
+    /// For a write under a lease: its commit also looks for a priority, without waiting for one.
+    pub(crate) looks_for_priority: bool,
+    has_met_priority: AtomicBool,
 }
 
 /// What becomes of a conditional write if another update still has priority at the end of its wait.
@@ -122,6 +131,8 @@ impl<'a, T: Transaction> Write<'a, T> {
             wait: MAX_RESERVATION_WAIT,
             waits_if_reserved: true,
             turn: None,
+            looks_for_priority: false,
+            has_met_priority: AtomicBool::new(false),
         }
     }
 
@@ -164,9 +175,11 @@ impl<'a, T: Transaction> Write<'a, T> {
         let back_off =
             |waited: Duration| clock.sleep(waited.clamp(FIRST_PAUSE, MAX_PAUSE).min(max_wait - waited));
         let mut priorities = Priorities::of(self.store, &puts.values, |put| match after_wait {
+            _ if self.looks_for_priority => true,
             AfterWait::IsRefused => fence.is_none() && put.expected.is_some(),
             AfterWait::Overtakes | AfterWait::IsResent => put.yields && !max_wait.is_zero(),
         });
+        self.note_write_in_turn();
         let (index, written) = loop {
             self.service.guard_queues.give_way(&keys).await;
             let checks: Vec<_> = priorities.puts().collect();
@@ -179,6 +192,11 @@ impl<'a, T: Transaction> Write<'a, T> {
                 let turn = self.turn.map(|caller| caller.name);
                 let store = &**self.service.memory.store();
                 let Some(blocked) = priorities.refused(store, check, &written, turn).await? else { continue };
+                if self.looks_for_priority {
+                    self.has_met_priority.store(true, Ordering::Relaxed);
+                    priorities.overtake();
+                    continue;
+                }
                 if waited >= max_wait && after_wait == AfterWait::IsResent {
                     return Ok(None);
                 }
@@ -223,6 +241,7 @@ impl<'a, T: Transaction> Write<'a, T> {
                 }
             }
         }
+        self.note_answer_in_turn(author, &written);
         let is_applied = matches!(written, KeyedWrite::Applied { .. });
         let runs_again =
             matches!(written, KeyedWrite::Conflict { .. } | KeyedWrite::Reserved | KeyedWrite::Cancelled);
@@ -321,6 +340,31 @@ impl<'a, T: Transaction> Write<'a, T> {
         has_changed(&**self.service.memory.store(), put.key, expected).await.unwrap_or(false)
     }
 
+    /// The turn and the put of a write that replaces one version of one key.
+    fn turn_and_put(&self) -> Option<(&[u8], &Put<'a>, u64)> {
+        let [part] = &self.parts[..] else { return None };
+        Some((self.turn?.name, &part.put, self.fixed_version(0)?))
+    }
+
+    fn note_write_in_turn(&self) {
+        if let Some((name, put, expected)) = self.turn_and_put() {
+            self.service.turns.queues.note_write(put.key, name, expected);
+        }
+    }
+
+    fn note_answer_in_turn(&self, author: Author<'_>, written: &KeyedWrite) {
+        let Some((name, put, _)) = self.turn_and_put() else { return };
+        let queues = &self.service.turns.queues;
+        match (written, put.action) {
+            // The value of a repetition may be older than the next update's call.
+            (KeyedWrite::Applied { version }, Action::Set(value)) if self.is_original() => {
+                queues.pass_on(put.key, name, &author.client.name, *version, Some(value), None);
+            }
+            (KeyedWrite::Conflict { version, .. }, _) => queues.note_conflict(put.key, name, *version),
+            _ => {}
+        }
+    }
+
     async fn end_turns(&self, leaves_priority: impl Fn(usize) -> bool) {
         let Some(Caller { name, .. }) = self.turn else { return };
         let mut given_up = Vec::new();
@@ -328,7 +372,7 @@ impl<'a, T: Transaction> Write<'a, T> {
             self.parts.iter().enumerate().filter(|(_, part)| part.put.expected.is_some())
         {
             match leaves_priority(value) {
-                true => self.service.turns.end(put.key, name),
+                true => self.service.turns.queues.end_turn(put.key, name),
                 false => given_up.push(put.key),
             }
         }
@@ -338,6 +382,22 @@ impl<'a, T: Transaction> Write<'a, T> {
     /// The version that a value without a condition states, unless its key is unread.
     pub(crate) async fn read_version(&self, index: usize) -> Result<Option<u64>, StoreError> {
         self.reads.version(&self.parts, index).await
+    }
+
+    /// Whether the request itself states a version for each of its values, of which it has at least one.
+    pub(crate) fn states_versions(&self) -> bool {
+        let is_stated = |index: usize| self.fixed_version(index).or(self.parts[index].read_version).is_some();
+        !self.parts.is_empty() && (0..self.parts.len()).all(is_stated)
+    }
+
+    /// Whether the commit has [looked](Self::looks_for_priority), and found that no update has priority.
+    pub(crate) fn has_found_no_priority(&self) -> bool {
+        self.looks_for_priority && !self.has_met_priority.load(Ordering::Relaxed)
+    }
+
+    /// See [`Transaction::is_original`].
+    pub(crate) fn is_original(&self) -> bool {
+        self.transaction.is_original()
     }
 
     /// Makes a value state this version, instead of any that is recorded.

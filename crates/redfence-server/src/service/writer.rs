@@ -1,5 +1,7 @@
 //! A key that a client may write or reserve.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use redfence::memory::{
     Entry, Fence, Fetch, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError,
 };
@@ -11,6 +13,7 @@ use super::keys::checked_client_key;
 use super::puts::Part;
 use super::reads::{ClaimMemory, LockReads, Reads, Recording};
 use super::reservations::Renewer;
+use super::versions::version_of;
 use super::write::{Transaction, Write};
 use super::write_reads::{AfterWrite, WriteReads};
 
@@ -28,6 +31,7 @@ pub(crate) struct OneValue<'a> {
     store: &'a dyn Store,
     key: &'a str,
     idempotency: Idempotency,
+    is_original: AtomicBool,
 }
 
 impl<'a> Writer<'a> {
@@ -78,7 +82,8 @@ impl<'a> Writer<'a> {
         let key = checked_client_key(self.key)?;
         let mut part = Part::new(key, content, condition);
         part.may_read = self.may_read;
-        let transaction = OneValue { store: self.store(), key, idempotency };
+        let transaction =
+            OneValue { store: self.store(), key, idempotency, is_original: AtomicBool::new(false) };
         Ok(Write::new(self.service, self.store(), transaction, vec![part]))
     }
 
@@ -124,6 +129,29 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Reserves the key for an update that has inherited this version, unless the key has been written since.
+    pub(crate) async fn reserve_inherited(
+        &self,
+        fence: &Fence,
+        version: u64,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let key = checked_client_key(self.key)?;
+        let read = self.store().fetch(key, Fetch::default().under(fence).renewing(MAX_PERIOD)).await?;
+        if version_of(&read) == Some(version) {
+            self.service.reservations.start_renewal(
+                key.to_owned(),
+                fence.clone(),
+                &read,
+                Renewer::Client,
+                lost,
+            );
+        } else {
+            self.service.reservations.give_up(key, fence).await;
+        }
+        Ok(())
+    }
+
     fn store(&self) -> &'a dyn Store {
         &**self.memory.store()
     }
@@ -140,7 +168,14 @@ impl Transaction for OneValue<'_> {
         others: &[Put<'_>],
     ) -> Result<(usize, KeyedWrite), StoreError> {
         assert!(values.len() == 1, "the write has one value");
-        self.idempotency.commit_all(self.store, values[0], others).await
+        let (index, written, is_original) =
+            self.idempotency.commit_copy(self.store, values[0], others).await?;
+        self.is_original.store(is_original, Ordering::Relaxed);
+        Ok((index, written))
+    }
+
+    fn is_original(&self) -> bool {
+        self.is_original.load(Ordering::Relaxed)
     }
 
     async fn recall(&self) -> Result<Option<KeyedWrite>, StoreError> {

@@ -44,6 +44,11 @@ class Tenure:
         """The end of the minimum hold."""
         self.renewal: dict[str, int] | None = None
         """The body of a heartbeat."""
+        self.is_offered = False
+        """Whether a write may have passed the lease to another update. No release is then sent (the protocol's R35).
+
+        Set it before checking that the lease is held, and end the lease before checking it.
+        """
         self.expire_if_dropped = False
         self.warned = False
         """Whether the log already says that the lease was dropped."""

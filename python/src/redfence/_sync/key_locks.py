@@ -30,9 +30,15 @@ def update_lock(
     leases: Leases | None,
     priority: Priority | None = None,
     read: str | None = None,
+    inherits: bool = False,
 ) -> Lock:
-    """A lock for an update under these leases. Its acquisition can also `read` and reserve a key."""
-    return InternalLock(client, name, wait=wait, ttl=10, leases=each(leases), priority=priority, read=read)
+    """A lock for an update under these leases. Its acquisition can also `read` and reserve a key.
+
+    If it `inherits`, it accepts the lease and the value of the previous update of that key.
+    """
+    return InternalLock(
+        client, name, wait=wait, ttl=10, leases=each(leases), priority=priority, read=read, inherits=inherits
+    )
 
 
 class PriorityWait:

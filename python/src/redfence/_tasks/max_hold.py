@@ -52,7 +52,8 @@ class MaxHold:
             return
         for lease in run.abandon():
             lease._end("released")
-            cleanup.release(lease._heartbeats._endpoint, lease._tenure.path)
+            if not lease._tenure.is_offered:
+                cleanup.release(lease._heartbeats._endpoint, lease._tenure.path)
 
     def explain(self) -> str:
         """The task's error at the end of the limit."""

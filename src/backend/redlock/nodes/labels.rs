@@ -2,10 +2,11 @@
 //!
 //! No lock decision depends on it, so a node that fails or is slow is skipped.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::{ToRedisArgs, Value};
 
@@ -19,6 +20,9 @@ use crate::proto::{NodeId, NodeSet, Owner};
 
 /// How much of a wait list is shown.
 const MAX_WAITERS: usize = 1_000;
+
+/// Of how many servers the waiters are shown.
+const MAX_SERVERS: usize = 256;
 
 /// How long a broken lock is remembered.
 const BREAK_RECORD_TTL: Duration = Duration::from_hours(7 * 24);
@@ -77,6 +81,40 @@ impl Cluster {
     /// Records why a lock was broken.
     pub(crate) async fn note_break(&self, keys: &Keys, reason: &Label) {
         self.broadcast(("SET", break_key(keys), reason.written(), "PX", millis(BREAK_RECORD_TTL))).await;
+    }
+
+    /// Stores the text in which a server lists its waiters. An empty one removes it.
+    pub(crate) async fn post_waiters(&self, server: &str, text: &str, ttl: Duration) {
+        let servers = self.waiting_servers_key();
+        let key = format!("{servers}:{server}");
+        if text.is_empty() {
+            join(self.broadcast(("ZREM", &servers, server)), self.broadcast(("DEL", &key))).await;
+            return;
+        }
+        let listing = async {
+            self.broadcast(("ZADD", &servers, 0, server)).await;
+            self.broadcast(("PEXPIRE", &servers, millis(ttl))).await;
+        };
+        join(listing, self.broadcast(("SET", &key, text, "PX", millis(ttl)))).await;
+    }
+
+    /// The texts of [`post_waiters`](Self::post_waiters), by server.
+    pub(crate) async fn posted_waiters(&self) -> BTreeMap<String, String> {
+        let servers = self.waiting_servers_key();
+        let mut names = BTreeSet::new();
+        for (_, reply) in self.broadcast(("ZRANGE", &servers, 0, MAX_SERVERS - 1)).await {
+            names.extend(redis::from_redis_value::<Vec<String>>(reply).unwrap_or_default());
+        }
+        let read = async |server: String| {
+            let replies = self.broadcast(("GET", format!("{servers}:{server}"))).await;
+            let posted = replies.iter().find_map(|(_, reply)| text(reply))?;
+            Some((server, posted.to_owned()))
+        };
+        join_all(names.into_iter().map(read)).await.into_iter().flatten().collect()
+    }
+
+    fn waiting_servers_key(&self) -> String {
+        self.layout.own(format_args!("waiting-at:{}", self.settings.prefix))
     }
 
     /// Sends a command to all nodes, and returns the replies that arrive in time.

@@ -5,5 +5,6 @@ mod entries;
 mod leaders;
 mod manual;
 mod postgres;
+mod script_counts;
 
 use crate::common::daemon::{self, Daemon};

@@ -156,7 +156,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
         ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
-        ("redfence-release" = Option<bool>, Header, description = "Releases the lock in `Redfence-Lease` if the write is applied. Unless the response repeats this header, release it yourself"),
+        ("redfence-release" = Option<String>, Header, description = "`true` releases the lock in `Redfence-Lease` if the write is applied. Unless the response has this header, release it yourself. `offer`, for an `inheritable` lease, can pass it on instead; do not release it while the write may have been applied"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),

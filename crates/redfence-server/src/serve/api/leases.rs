@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 use utoipa::ToSchema;
 
-use super::acquisition::{acquire, checked_options, no_token};
+use super::acquisition::{checked_options, no_token};
 use super::claims;
 use super::durations::{checked_duration, millis};
+use super::inheritance::Obtained;
 use super::locked_update::{FirstRead, LockedUpdate};
 use crate::serve::claim::ClaimId;
 use crate::serve::lease::{ClientLease, Lookup};
@@ -117,6 +118,9 @@ pub(super) struct Lease {
     /// The key that the query's `read` names. Omitted if the value is large, or cannot be read now: read it yourself then.
     #[serde(skip_serializing_if = "Option::is_none")]
     read: Option<FirstRead>,
+    /// `true` if the update's write may offer this lease to the next update. Otherwise omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inheritable: Option<bool>,
 }
 
 impl Lease {
@@ -141,6 +145,7 @@ impl Lease {
             ttl_ms: millis(held.ttl()),
             deadline: Deadline::since(started, server, held),
             read: None,
+            inheritable: held.queued_update().map(|_| true),
         })
     }
 }
@@ -220,10 +225,10 @@ pub(super) async fn create(
         if is_leader { request.value.unwrap_or_default() } else { Holder::label(request.holder, &client) };
     let limits = if is_leader { Limits { hold: server.limits.term, ..server.limits } } else { server.limits };
     let options = checked_options(holder, request.ttl_ms, request.max_hold_ms, limits)?;
-    let acquiring = acquire(&server, &target, options, request.wait_ms, &headers);
-    let granted = update.acquire(&server, &client, acquiring).await?;
+    let Obtained { lease: granted, value } =
+        update.obtain(&server, &target, options, request.wait_ms, &headers).await?;
     let held = granted.first().ok_or_else(no_token)?;
-    let read = update.read(&server, &client, held).await;
+    let read = update.read(&server, &client, held, value).await;
     let lease = Lease { read, ..Lease::of(held, &target, started, &server)? };
     // If the client disconnects from now on, its lock expires within one TTL.
     granted.deliver();

@@ -1,30 +1,36 @@
-//! What the acquisition of a locked update does besides acquiring: it yields to a priority, and reads the key.
+//! What the acquisition of a locked update does besides acquiring: it yields to a priority, can inherit, and reads the key.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, StatusCode};
+use futures_util::future::BoxFuture;
 use redfence::memory::{Fetch, Read};
 use redfence_proto::memory::priority;
+use redfence_proto::memory::update::queue::Limits;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::acquisition::acquire;
+use super::durations::{checked_wait, millis};
+use super::inheritance::{Obtained, inherit_or_acquire};
 use super::memory::lease_lost;
 use crate::serve::blob::Blob;
+use crate::serve::buffers::MAX_GRANT_VALUE_BYTES;
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::Problem;
-use crate::serve::release::Undelivered;
+use crate::serve::release::{Undelivered, turn_of};
 use crate::serve::state::{LEASE_HEADER, ServerState};
 use crate::service::client::{Client, Right};
 use crate::service::digest::hex_digest;
+use crate::service::leases::LeaseOptions;
+use crate::service::locks::{LockTarget, MAX_LABEL_BYTES};
 use crate::service::reads::Recording;
 use crate::service::reservations::Renewer;
+use crate::service::update_queues::Written;
 
 /// How long an acquisition waits for each answer of the store. The client counts that against its lease.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A larger value would take long to encode beside the heartbeats, so it needs a read of its own.
-const MAX_READ_BYTES: usize = 256 << 10;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -35,6 +41,9 @@ pub(super) struct LockedUpdate {
     priority_holder: Option<String>,
     /// A key to read under the new lease, as with `Redfence-Reserve` and `Redfence-Renews`. Only for a plain lock. Send the write with `If-Match`
     pub(super) read: Option<String>,
+    /// With `read` and a wait: accepts the lease and the value that the client's previous update of this key offers with its write
+    #[serde(default)]
+    inherit: bool,
 }
 
 /// A value that was read under a new lease.
@@ -47,9 +56,33 @@ pub(super) struct FirstRead {
 }
 
 impl LockedUpdate {
+    /// Obtains the lease of any request, which need not be that of an update.
+    pub(super) async fn obtain(
+        &self,
+        server: &Arc<ServerState>,
+        target: &LockTarget<'_>,
+        options: LeaseOptions,
+        wait_ms: u64,
+        headers: &HeaderMap,
+    ) -> Result<Obtained, Problem> {
+        let wait = checked_wait(wait_ms)?;
+        let acquire_within = |wait| {
+            let acquiring = acquire(server, target, options.clone(), millis(wait), headers);
+            Box::pin(self.unless_priority(server, target.client, acquiring))
+        };
+        match &self.read {
+            Some(key)
+                if self.inherit && !wait.is_zero() && may_inherit(server, target.client, key, &options) =>
+            {
+                inherit_or_acquire(server, target, key, &options, wait, acquire_within).await
+            }
+            _ => Ok(Obtained { lease: acquire_within(wait).await?, value: None }),
+        }
+    }
+
     /// Runs `acquiring`, unless the update must wait for a priority. That is rare, so its lookup shares the round trip
     /// of the first attempt.
-    pub(super) async fn acquire(
+    async fn unless_priority(
         &self,
         server: &Arc<ServerState>,
         client: &Client,
@@ -104,12 +137,65 @@ impl LockedUpdate {
         server: &Arc<ServerState>,
         client: &Client,
         lease: &ClientLease,
+        inherited: Option<Written>,
     ) -> Option<FirstRead> {
         let key = self.read.clone()?;
+        if let Some(Written { version, value, .. }) = inherited {
+            tokio::spawn(reserve_if_slow(Arc::clone(server), client.clone(), key, lease.clone(), version));
+            return Some(FirstRead { version, value: Some(value.into()) });
+        }
         let _permit = server.capacity.value_reads.try_acquire().ok()?;
         let reading = server.run_light(reserve(Arc::clone(server), client.clone(), key, lease.clone()));
-        tokio::time::timeout(STORE_TIMEOUT, reading).await.ok()??
+        let read = tokio::time::timeout(STORE_TIMEOUT, reading).await.ok()???;
+        if let Some(update) = lease.queued_update() {
+            server.releases.updates.note_read(&update.queue_name, &turn_of(lease.owner()), read.version);
+        }
+        Some(read)
     }
+}
+
+/// An heir makes no request that would refuse its rights or its label.
+fn may_inherit(server: &ServerState, client: &Client, key: &str, options: &LeaseOptions) -> bool {
+    server.locks.capabilities().extend_by_owner
+        && client.can(Right::Read, key)
+        && client.can(Right::Write, key)
+        && options.holder.len() <= MAX_LABEL_BYTES
+}
+
+/// The write of an heir's predecessor has ended the reservation. A quick function needs no new one.
+async fn reserve_if_slow(
+    server: Arc<ServerState>,
+    client: Client,
+    key: String,
+    lease: ClientLease,
+    version: u64,
+) {
+    server.clock.sleep(Limits::DEFAULT.quick).await;
+    let ClientLease::Portable(portable) = &lease else { return };
+    let Some(update) = portable.update.get() else { return };
+    if portable.check().is_err()
+        || server.releases.updates.is_writing(&update.queue_name, &turn_of(lease.owner()))
+    {
+        return;
+    }
+    let fence = portable.fence();
+    let shared = Arc::clone(&server);
+    let reserving = async move {
+        let lost = loss_of(&shared, &client, &lease)?;
+        // A failure can only cost a conflict.
+        shared.writer(&client, &key).ok()?.reserve_inherited(&fence, version, lost).await.ok()
+    };
+    server.run_light(reserving).await;
+}
+
+/// Completes when the lease has ended.
+fn loss_of(
+    server: &Arc<ServerState>,
+    client: &Client,
+    lease: &ClientLease,
+) -> Option<BoxFuture<'static, ()>> {
+    let headers = HeaderMap::from_iter([(HeaderName::from_static(LEASE_HEADER), lease.id().parse().ok()?)]);
+    Some(Box::pin(lease_lost(Arc::clone(server), client.clone(), headers)))
 }
 
 async fn reserve(
@@ -123,11 +209,10 @@ async fn reserve(
     if !writer.may_read() {
         return None;
     }
-    let headers = HeaderMap::from_iter([(HeaderName::from_static(LEASE_HEADER), lease.id().parse().ok()?)]);
-    let lost = Box::pin(lease_lost(Arc::clone(&server), client.clone(), headers));
+    let lost = loss_of(&server, &client, &lease)?;
     let options = Fetch::default().under(&fence);
     match writer.reserve(Renewer::Client, options, Recording::Never, lost).await.ok()? {
-        Read::Value { value: entry, version } if entry.value.len() <= MAX_READ_BYTES => {
+        Read::Value { value: entry, version } if entry.value.len() <= MAX_GRANT_VALUE_BYTES => {
             Some(FirstRead { version, value: Some(entry.value.into()) })
         }
         Read::Missing { version } => Some(FirstRead { version, value: None }),

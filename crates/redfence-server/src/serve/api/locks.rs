@@ -1,13 +1,13 @@
 //! Routes that list, inspect and break the locks of all clients. No response contains the owner value,
 //! because it can release the lock.
 
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use redfence::FencingToken;
 use redfence::lock::report::{NodeError, NodeReport};
-use redfence::lock::{Inspection, Overview};
+use redfence::lock::{Inspection, LockState, Overview};
 use redfence_proto::primitives::rwlock::parse_reader;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -17,6 +17,7 @@ use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::StateExtractor;
 use crate::service::client::{Client, Right};
 use crate::service::locks::{MAX_LABEL_BYTES, agent_and_holder};
+use crate::service::waiters::AllWaiters;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -71,7 +72,7 @@ pub(super) struct Lock {
     /// The state on each node. Omitted in lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<NodeKnows>,
-    /// The waiters in queue order, one entry per process. Redis only. Omitted in lists.
+    /// The waiters: first those in the wait list of Redis nodes, in order, and then the other clients of servers. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiters: Option<Vec<Waiter>>,
 }
@@ -88,13 +89,13 @@ struct Waiter {
     since_unix_ms: Option<u64>,
 }
 
-impl From<&redfence::lock::Waiter> for Waiter {
-    fn from(waiter: &redfence::lock::Waiter) -> Self {
-        let (agent, label) = agent_and_holder(Some(&waiter.label.text));
+impl From<(String, SystemTime)> for Waiter {
+    fn from((label, since): (String, SystemTime)) -> Self {
+        let (agent, label) = agent_and_holder(Some(&label));
         Self {
             label: label.filter(|text| !text.is_empty()),
             agent,
-            since_unix_ms: waiter.label.since.duration_since(UNIX_EPOCH).ok().map(millis),
+            since_unix_ms: since.duration_since(UNIX_EPOCH).ok().map(millis),
         }
     }
 }
@@ -127,7 +128,7 @@ impl Lock {
             held_on: overview.held_on,
             readers: Vec::new(),
             reader_of: parse_reader(resource).map(|(lock, _)| lock.to_owned()),
-            waiters: (!nodes.is_empty()).then(|| overview.waiters.iter().map(Waiter::from).collect()),
+            waiters: None,
             nodes,
         }
     }
@@ -161,7 +162,10 @@ pub(super) async fn list(
     if !(1..=MAX_LISTED).contains(&limit) {
         return Err(Problem::invalid(format_args!("limit: use 1 to {MAX_LISTED}, not {limit}")));
     }
-    let listing = server.locks.list().await;
+    let mut listing = server.locks.list().await;
+    for (_, lock) in &mut listing.locks {
+        server.heirs.name_holder(lock);
+    }
     let mut matching =
         listing.locks.iter().filter(|(resource, _)| resource.starts_with(&prefix) && **resource > after);
     let page = matching.by_ref().take(limit);
@@ -184,7 +188,12 @@ pub(super) async fn read(
     let (overview, nodes) = target.inspect().await.map_err(Problem::invalid)?;
     let lock = Lock::of(&resource, &overview, nodes.into_iter().map(NodeKnows::from).collect());
     let (agent, holder) = agent_and_holder(server.leases.label(&resource, &overview).as_deref());
-    Ok(Json(Lock { holder, agent, readers: server.readers(&resource, &overview).await, ..lock }))
+    let mut all_waiters = AllWaiters::default();
+    if overview.state == LockState::Held {
+        all_waiters = AllWaiters::read(&server.locks, Some(&server.waiters)).await;
+    }
+    let waiters = Some(all_waiters.of(&resource, &overview).into_iter().map(Waiter::from).collect());
+    Ok(Json(Lock { holder, agent, waiters, readers: server.readers(&resource, &overview).await, ..lock }))
 }
 
 /// The reason for breaking a lock.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use redfence::memory::{Entry, Fetch, Read, StoreError, UpdateError};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -15,10 +15,11 @@ use utoipa::ToSchema;
 use super::conditions::{self, etag};
 use super::guards::Guards;
 use super::schemas::RawValue;
+use super::write_release::{Applied, RELEASE_HEADER, WriteRelease};
 use super::writes::{IDEMPOTENCY_KEY, Submitted, attempt_of, conclusive, fenced, submit, submit_guarded};
 use crate::serve::blob::Blob;
 use crate::serve::buffers::MAX_UNCOUNTED_BYTES;
-use crate::serve::headers::{flag_header, number_header, requested_wait, single_header};
+use crate::serve::headers::{number_header, requested_wait, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState, StateExtractor};
@@ -29,14 +30,12 @@ use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
 use crate::service::reads::Recording;
 use crate::service::reservations::Renewer;
+use crate::service::update_queues::Written;
 use crate::service::versions::version_of;
 use crate::service::write::WriteOutcome;
 
 /// On a read under a lease, makes optimistic writers wait.
 const RESERVE_HEADER: &str = "redfence-reserve";
-
-/// On a write, releases its lock once it is applied. The response repeats it if the client need not do that.
-const RELEASE_HEADER: &str = "redfence-release";
 
 /// On a write without a condition, the version that it must still find.
 pub(super) const READ_VERSION_HEADER: &str = "Redfence-Read-Version";
@@ -66,6 +65,7 @@ pub(super) struct Stored {
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-reserve" = Option<bool>, Header, description = "Makes conditional writes without a lease wait until this lease writes or ends"),
         ("redfence-turn" = Option<String>, Header, description = "A random name of 1 to 64 bytes for one update. The read waits until the updates ahead of it have written, or have had 250 ms"),
+        ("redfence-inherit" = Option<bool>, Header, description = "With `Redfence-Turn` and without a lease: accepts the value that the previous turn has written during this request, instead of a read"),
         ("redfence-priority-ms" = Option<u64>, Header, description = "With `Redfence-Turn`, after a conflict: the turn lasts this long, and also delays the updates of other servers"),
         ("redfence-renews" = Option<bool>, Header, description = "The priority or the reservation lasts at most 10 s, unless `PUT /v1/turns` renews it. Send it with the write too, so that a conflict keeps the priority"),
         ("redfence-priority-early" = Option<bool>, Header, description = "Takes a free priority already while the read waits for a reservation. Send it until the first refusal with the `reason` `reserved`"),
@@ -85,8 +85,12 @@ pub(super) async fn read(
     State(server): StateExtractor,
     client: Client,
     Path(key): Path<String>,
+    inherited: Option<Extension<Written>>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    if let Some(Extension(written)) = inherited {
+        return conditions::respond(&headers, written.version, written.value);
+    }
     let entry = fetch(&server, &client, &key, &headers, false).await?;
     conditions::respond(&headers, entry.version, entry.value)
 }
@@ -113,7 +117,7 @@ pub(super) async fn read(
         ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
-        ("redfence-release" = Option<bool>, Header, description = "Releases the lock in `Redfence-Lease` if the write is applied. Unless the response repeats this header, release it yourself"),
+        ("redfence-release" = Option<String>, Header, description = "`true` releases the lock in `Redfence-Lease` if the write is applied. Unless the response has this header, release it yourself. `offer`, for an `inheritable` lease, can pass it on instead; do not release it while the write may have been applied"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -143,7 +147,7 @@ pub(super) async fn write(
         ("redfence-guard-version" = Option<u64>, Header, description = "Likewise, for locks that the client checks itself: the write replaces only this version. After a `conflict`, confirm the locks, and then send the returned `version`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
-        ("redfence-release" = Option<bool>, Header, description = "Releases the lock in `Redfence-Lease` if the write is applied. Unless the response repeats this header, release it yourself"),
+        ("redfence-release" = Option<String>, Header, description = "`true` releases the lock in `Redfence-Lease` if the write is applied. Unless the response has this header, release it yourself. `offer`, for an `inheritable` lease, can pass it on instead; do not release it while the write may have been applied"),
     ), responses(
     (status = 200, description = "The value was deleted", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -196,7 +200,7 @@ pub(super) async fn fetch(
     };
     let read = read.map_err(|error| store_problem(&error))?;
     if let Some((caller, version)) = turn.zip(version_of(&read)) {
-        server.turns.note_version(key, caller.name, version);
+        server.turns.queues.note_read(key, caller.name, version);
     }
     match read {
         Read::Value { value, .. } => Ok(value),
@@ -246,11 +250,12 @@ pub(super) async fn write_value(
         }
         attempt.extend(guards.attempt());
     }
-    let released_lease = lease_to_release(headers)?;
+    let release = WriteRelease::begin(server, client, headers, key, condition)?;
     let write = writer.write(&operation_id, &attempt, condition, content);
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
     write.turn = turn_name(headers)?;
+    write.looks_for_priority = release.as_ref().is_some_and(|release| release.has_heir(server, key));
     if let Some(version) = stated {
         write.set_read_version(0, version);
     }
@@ -259,7 +264,16 @@ pub(super) async fn write_value(
         Some(guards) => Box::pin(submit_guarded(server, client, headers, &write, guards)).await,
         None => submit(server, client, headers, &write).await,
     };
-    let is_applied = matches!(submitted, Ok(Submitted::Answered(WriteOutcome::Applied { .. })));
+    let applied = match submitted {
+        Ok(Submitted::Answered(WriteOutcome::Applied { version })) => Some(Applied {
+            key,
+            version,
+            value: content.value,
+            is_repetition: !write.is_original(),
+            has_found_no_priority: write.has_found_no_priority(),
+        }),
+        _ => None,
+    };
     let mut response = match submitted {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),
@@ -272,23 +286,12 @@ pub(super) async fn write_value(
         }
         Err(error) => return Err(store_problem(&error)),
     };
-    if is_applied
-        && let Some(id) = released_lease
-        && server.releases.begin(id, client).await
+    if let Some((release, applied)) = release.zip(applied)
+        && release.finish(server, client, applied).await
     {
         response.headers_mut().insert(RELEASE_HEADER, HeaderValue::from_static("true"));
     }
     Ok(conclusive(server, response))
-}
-
-fn lease_to_release(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
-    if !flag_header(headers, RELEASE_HEADER)? {
-        return Ok(None);
-    }
-    match LeaseHeader::parse(headers)?.lock {
-        None => Err(Problem::invalid("Redfence-Release: send it with a lock's lease in Redfence-Lease")),
-        id => Ok(id),
-    }
 }
 
 async fn outcome_response(

@@ -10,6 +10,7 @@ mod entries;
 mod events;
 mod guards;
 mod health;
+mod inheritance;
 mod leaders;
 mod leases;
 mod locked_update;
@@ -27,6 +28,7 @@ mod tasks;
 mod tools;
 mod transactions;
 mod turns;
+mod write_release;
 mod writes;
 
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use axum::extract::{Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::response::Redirect;
 use axum::routing::get;
 use axum::{Json, Router};
 use serde::Deserialize;
@@ -20,7 +21,7 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct OverviewQuery {
-    /// Text that a name or a holder's label must contain.
+    /// Text that a name, or the label of a holder or waiter, must contain.
     #[serde(default)]
     filter: String,
     /// The most items of each section, 1 to 1000. Default: 100.
@@ -56,6 +57,8 @@ pub(super) fn page<S: Clone + Send + Sync + 'static>() -> Router<S> {
     };
     Router::new()
         .route("/overview", file("text/html; charset=utf-8", include_str!("../../overview/page.html")))
+        // The page's addresses are relative, so that it works behind a proxy's prefix.
+        .route("/overview/", get(|| async { Redirect::permanent("../overview") }))
         .route("/overview.css", file("text/css", include_str!("../../overview/page.css")))
         .route("/overview.js", file("text/javascript", include_str!("../../overview/page.js")))
 }

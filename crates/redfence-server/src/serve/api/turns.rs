@@ -11,7 +11,9 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::memory::{lease_lost, store_problem};
-use crate::serve::headers::requested_wait;
+use super::write_release::RELEASE_HEADER;
+use crate::serve::headers::{flag_header, requested_wait};
+use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LeaseHeader, ServerState, StateExtractor};
 use crate::serve::turn::{as_waiter, turn_name, wanted_priority};
@@ -111,6 +113,7 @@ pub(super) async fn renew(
         ("redfence-turn" = String, Header, description = "The name that the update's read had"),
         ("redfence-lease" = Option<String>, Header, description = "With `Redfence-Renews`: the `lease_id` whose reservation of the key ends"),
         ("redfence-renews" = Option<bool>, Header, description = "As in the read"),
+        ("redfence-release" = Option<bool>, Header, description = "After a write with `Redfence-Release: offer` whose outcome is unknown: releases the lease, if this server has granted it and no update has inherited it"),
     ), responses(
     (status = 204, description = "The turn has ended, now or earlier"),
     (status = 410, description = "`lost`: the lease has ended", body = ProblemDocument, content_type = "application/problem+json"),
@@ -125,6 +128,15 @@ pub(super) async fn end(
     let caller =
         turn_name(&headers)?.ok_or_else(|| Problem::invalid("Redfence-Turn: name the turn to end"))?;
     server.turns.give_up(&key, caller.name).await;
+    if flag_header(&headers, RELEASE_HEADER)? {
+        // The release also clears the reservation, which may otherwise be an heir's.
+        if let Some(id) = LeaseHeader::parse(&headers)?.lock
+            && let Some(lease) = server.client_leases.granted_here(id, &client)
+        {
+            server.releases.begin_for(ClientLease::Portable(lease));
+        }
+        return Ok(StatusCode::NO_CONTENT);
+    }
     if caller.renews
         && let Some(fence) = server.fence(&client, &headers).await?
     {

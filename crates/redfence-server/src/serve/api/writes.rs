@@ -6,7 +6,7 @@ use axum::http::header::USER_AGENT;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use redfence::FencingToken;
-use redfence::memory::{Idempotency, StoreError};
+use redfence::memory::{Fence, Idempotency, StoreError};
 
 use super::durations::millis;
 use super::guards::Guards;
@@ -66,7 +66,7 @@ pub(super) async fn submit<'a, T: Transaction>(
     headers: &HeaderMap,
     write: &Write<'a, T>,
 ) -> Result<Submitted<'a>, T::Error> {
-    let fence = match server.fence(client, headers).await {
+    let fence = match fence_for_write(server, client, headers, write.states_versions()).await {
         Ok(fence) => fence,
         Err(refusal) => return without_lease(headers, write, refusal).await,
     };
@@ -76,6 +76,17 @@ pub(super) async fn submit<'a, T: Transaction>(
         return Ok(Submitted::Inconclusive(Problem::new(StatusCode::CONFLICT, "contended", detail)));
     };
     Ok(Submitted::Answered(outcome))
+}
+
+async fn fence_for_write(
+    server: &ServerState,
+    client: &Client,
+    headers: &HeaderMap,
+    states_versions: bool,
+) -> Result<Option<Fence>, Problem> {
+    let Some(id) = LeaseHeader::parse(headers)?.lock else { return Ok(None) };
+    let lease = server.client_leases.find(id, client, Lookup::ForWrite { states_versions }).await?;
+    Ok(lease.fence())
 }
 
 /// Commits the write of an unread key under its guards.

@@ -39,11 +39,11 @@ async fn turns_begin_in_order_when_the_previous_one_ends() {
     turns.begin(KEY, b"a", None, WAIT).await.unwrap();
     let mut second = Box::pin(turns.begin(KEY, b"b", None, WAIT));
     let mut third = Box::pin(turns.begin(KEY, b"c", None, WAIT));
-    turns.end(KEY, b"c");
+    turns.queues.end_turn(KEY, b"c");
     assert!(!is_ready(&mut second) && !is_ready(&mut third));
     assert!(is_ready(turns.begin(KEY, b"a", None, WAIT)), "a resent read has its turn");
     assert!(is_ready(turns.begin("other", b"d", None, WAIT)));
-    turns.end(KEY, b"a");
+    turns.queues.end_turn(KEY, b"a");
     assert!(!is_ready(&mut third));
     assert!(is_ready(second));
     assert_eq!(duration_of(third).await, SHORT_TURN);
@@ -53,7 +53,7 @@ async fn turns_begin_in_order_when_the_previous_one_ends() {
 async fn a_write_through_another_server_ends_the_turn() {
     let (turns, other) = servers();
     turns.begin(KEY, b"a", None, WAIT).await.unwrap();
-    turns.note_version(KEY, b"a", 0);
+    turns.queues.note_read(KEY, b"a", 0);
     other.store.write(KEY, Change::set(b"1")).await.unwrap();
     assert_eq!(duration_of(turns.begin(KEY, b"b", None, WAIT)).await, FIRST_PAUSE);
 }
@@ -87,14 +87,14 @@ async fn abandoned_turns_do_not_accumulate() {
         turns.begin(&number.to_string(), b"a", None, WAIT).await.unwrap();
         tokio::time::advance(SHORT_TURN).await;
     }
-    assert!(turns.queues().len() < 10);
+    assert!(turns.queues.len() < 10);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_update_that_has_kept_its_priority_does_not_queue_behind_its_waiters() {
     let (turns, _) = servers();
     turns.begin(KEY, b"a", Some(LONG), WAIT).await.unwrap();
-    turns.end(KEY, b"a");
+    turns.queues.end_turn(KEY, b"a");
     let mut waiter = Box::pin(turns.begin(KEY, b"b", Some(LONG), HOUR));
     assert!(!is_ready(&mut waiter));
     assert_eq!(turns.begin(KEY, b"a", Some(LONG), WAIT).await, Ok(()));
@@ -106,6 +106,67 @@ async fn a_renewal_extends_the_turn_unless_the_maximum_hold_is_over() {
         let (turns, _) = servers();
         turns.begin(KEY, b"a", Some(LONG), WAIT).await.unwrap();
         turns.renew(&[KEY], b"a", HOUR * 2, max_hold).await.unwrap();
-        assert_eq!(turns.queue(KEY).running(turns.clock.now()), Some((expected, None)));
+        assert_eq!(turns.queues.time_left(KEY, b"a"), expected);
     }
+}
+
+fn client(name: &str) -> Arc<str> {
+    Arc::from(name)
+}
+
+/// Gives `a` a turn in which it has read version 0.
+async fn first_turn() -> Turns {
+    let (turns, _) = servers();
+    turns.begin(KEY, b"a", None, WAIT).await.unwrap();
+    turns.queues.note_read(KEY, b"a", 0);
+    turns
+}
+
+fn end_with_write(turns: &Turns, name: &[u8], version: u64) {
+    turns.queues.note_write(KEY, name, version - 1);
+    turns.queues.pass_on(KEY, name, &client("team"), version, Some(b"value"), None);
+    turns.queues.end_turn(KEY, name);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_heir_of_the_same_client_inherits_the_value() {
+    for (heir_of, inherits) in [(Some("team"), true), (Some("other"), false), (None, false)] {
+        let turns = first_turn().await;
+        let mut next = Box::pin(turns.begin_as_heir(KEY, b"b", None, WAIT, heir_of.map(client)));
+        assert!(!is_ready(&mut next));
+        end_with_write(&turns, b"a", 1);
+        let inherited = next.await.unwrap().map(|written| (written.version, written.value));
+        assert_eq!(inherited, inherits.then(|| (1, b"value".to_vec())), "{heir_of:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_that_arrives_during_the_write_reads_for_itself() {
+    let turns = first_turn().await;
+    turns.queues.note_write(KEY, b"a", 0);
+    let mut next = Box::pin(turns.begin_as_heir(KEY, b"b", None, WAIT, Some(client("team"))));
+    assert!(!is_ready(&mut next));
+    end_with_write(&turns, b"a", 1);
+    assert!(next.await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_read_serves_twelve_updates() {
+    let turns = first_turn().await;
+    let mut waiting = Vec::new();
+    for name in [b"b"; 24] {
+        let mut next = Box::pin(turns.begin_as_heir(KEY, name, None, WAIT, Some(client("team"))));
+        assert!(!is_ready(&mut next));
+        waiting.push(next);
+    }
+    end_with_write(&turns, b"a", 1);
+    let mut reads = Vec::new();
+    for (version, next) in (1..).zip(waiting) {
+        if next.await.unwrap().is_none() {
+            reads.push(version);
+            turns.queues.note_read(KEY, b"b", version);
+        }
+        end_with_write(&turns, b"b", version + 1);
+    }
+    assert_eq!(reads, [12, 24]);
 }
