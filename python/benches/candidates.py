@@ -9,12 +9,13 @@ import os
 import sqlite3
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 import filelock
 import huey
+import psycopg
 import redis
 import redlock
 import rq
@@ -45,6 +46,7 @@ Candidate = Callable[[Place, str], Operation]
 
 client = cache(redfence.Client)
 connection = cache(redis.Redis.from_url)
+postgres_connection = cache(partial(psycopg.connect, autocommit=True))
 event_loop = cache(asyncio.new_event_loop)
 
 
@@ -174,6 +176,22 @@ def sqlite_transaction(place: Place, name: str) -> Operation:
         value = place.increment(database.execute("SELECT max(n) FROM t WHERE key = ?", [name]).fetchone()[0])
         database.execute("INSERT INTO t VALUES (?, ?) ON CONFLICT DO UPDATE SET n = excluded.n", [name, value])
         database.execute("COMMIT")
+        return value
+
+    return run
+
+
+def postgres_transaction(place: Place, name: str) -> Operation:
+    database = postgres_connection(place.store)
+    with filelock.FileLock(place.folder / "set-up"):
+        database.execute("CREATE TABLE IF NOT EXISTS peer (key text PRIMARY KEY, n text)")
+    database.execute("INSERT INTO peer VALUES (%s, '0') ON CONFLICT DO NOTHING", [name])
+
+    def run() -> str:
+        with database.transaction():
+            [[old]] = database.execute("SELECT n FROM peer WHERE key = %s FOR UPDATE", [name])
+            value = place.increment(old)
+            database.execute("UPDATE peer SET n = %s WHERE key = %s", [value, name])
         return value
 
     return run

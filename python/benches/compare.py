@@ -1,9 +1,10 @@
 """Times the client beside its peers, and prints the ratios.
 
-    pip install filelock huey "redis[hiredis]" redlock-py rq
+    pip install filelock huey "psycopg[binary]" "redis[hiredis]" redlock-py rq
     python python/benches/compare.py
 
-Needs redis-server and a release build of redfence. The candidates take turns, so load affects them alike.
+Needs redis-server, openssl and a release build of redfence. With an empty database in PGURL, it also times PostgreSQL.
+The candidates take turns, so load affects them alike.
 All processes work for a fixed time, which is divided by the operations that have ended in it. So a peer is not charged
 while its waiters sleep; the longest wait shows that. On disk, every candidate syncs each update.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import multiprocessing
+import os
 import statistics
 import tempfile
 import time
@@ -26,7 +28,7 @@ from typing import NamedTuple
 
 import candidates
 from candidates import Candidate, Place
-from servers import delayed, redis_server
+from servers import delayed, redis_server, tls_server
 
 import redfence
 
@@ -54,9 +56,12 @@ SETTINGS: dict[str, list[Group]] = {
         {"huey": candidates.huey_task, "task": candidates.task},
     ],
     "large-directory": [FILES],
+    "tls": ON_REDIS,
 }
+if "PGURL" in os.environ:
+    SETTINGS["postgres"] = [{"SELECT FOR UPDATE": candidates.postgres_transaction, **LOCKED, **OPTIMISTIC}]
 
-names = (f"name-{number}" for number in itertools.count())
+names = (f"name-{os.getpid()}-{number}" for number in itertools.count())
 start: Barrier
 
 
@@ -99,7 +104,17 @@ def deployed(setting: str, value_bytes: int) -> Iterator[Place]:
             rf = stack.enter_context(redfence.shared(directory=folder / "shared"))
             yield Place(rf.url, folder, value_bytes)
             return
+        if setting == "postgres":
+            database = os.environ["PGURL"]
+            os.environ["REDFENCE_BACKEND"] = database
+            stack.callback(os.environ.pop, "REDFENCE_BACKEND")
+            rf = stack.enter_context(redfence.local(store=database))
+            yield Place(rf.url, folder, value_bytes, store=database)
+            return
         store = stack.enter_context(redis_server())
+        if setting == "tls":
+            yield Place(stack.enter_context(tls_server(store, folder)), folder, value_bytes, (store,), store)
+            return
         if setting == "remote":
             store = stack.enter_context(delayed(store, 0.001))
         nodes = [store]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import multiprocessing
+import os
 import select
 import socket
 import subprocess
@@ -11,7 +12,10 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from urllib.parse import urlsplit
+
+from redfence.server import binary
 
 
 @contextmanager
@@ -27,6 +31,25 @@ def redis_server() -> Iterator[str]:
             yield f"redis://127.0.0.1:{port}"
         finally:
             node.kill()
+
+
+@contextmanager
+def tls_server(redis_url: str, folder: Path) -> Iterator[str]:
+    """The URL of `redfence serve` with TLS. Processes that start later trust its certificate."""
+    certificate = folder / "certificate.pem"
+    key = folder / "key.pem"
+    subject = ["-subj", "/CN=benchmark", "-addext", "subjectAltName=IP:127.0.0.1"]
+    request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", certificate]
+    subprocess.run([*request, *subject], check=True, capture_output=True)
+    os.environ["SSL_CERT_FILE"] = str(certificate)
+    redis = ["--nodes", redis_url, "--allow-weak-quorum", "--store", f"{redis_url}?trust_settings=yes"]
+    tls = ["--tls-certificate", certificate, "--tls-key", key]
+    command = [binary(), "serve", "--listen", "127.0.0.1:0", *redis, *tls]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            yield next(iter(server.stdout or ())).strip()
+        finally:
+            server.kill()
 
 
 @contextmanager
