@@ -79,7 +79,7 @@ def main(forms: list[str]) -> None:
 
 
 def check_first_example(python: Path, home: Path) -> None:
-    [example, _] = PYTHON_BLOCK.findall((PROJECT.parent / "README.md").read_text(encoding="utf-8"))
+    [example] = PYTHON_BLOCK.findall((PROJECT.parent / "README.md").read_text(encoding="utf-8"))
     total = subprocess.check_output([python, "-c", example], cwd=home, text=True, timeout=300).strip()
     assert total == "300", total
 

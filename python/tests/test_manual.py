@@ -232,10 +232,10 @@ def test_upgrading_moves_old_tasks_to_the_queue_with_the_longest_name():
 
 def test_the_examples_of_files_add_to_one_file(tmp_path):
     require("jq")
-    for page in "README.md", "docs/guides/files.md":
-        subprocess.run([sys.executable, "-c", example(page, "python", "update_file")], check=True, timeout=LIMIT)
+    program = example("docs/guides/files.md", "python", "update_file")
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=LIMIT)
     shell(example("docs/guides/files.md", "sh"))
-    notes = "The client prefers tea.\n" * 2 + "The deadline is Friday.\n"
+    notes = "The client prefers tea.\nThe deadline is Friday.\n"
     assert (tmp_path / "MEMORY.md").read_text() == "# Memory\n" + notes
     assert json.loads((tmp_path / "todo.json").read_text()) == ["write tests", "review"]
 
