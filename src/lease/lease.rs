@@ -424,8 +424,22 @@ pub(crate) struct LeaseHandle {
 mod tests {
     use futures_util::FutureExt;
 
-    use super::super::clock::SystemClock;
+    use super::super::clock::{RuntimeClock, SystemClock};
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_is_held_until_its_deadline_and_no_longer() {
+        let clock = RuntimeClock::start();
+        let validity = Duration::from_secs(1);
+        let instant = Duration::from_micros(1);
+        let lease =
+            Lease::new("r".to_owned(), Owner::from_bits(1), None, clock.now() + validity, None, clock);
+
+        tokio::time::advance(validity - instant).await;
+        assert_eq!((lease.is_held(), lease.remaining()), (true, instant));
+        tokio::time::advance(instant).await;
+        assert_eq!(lease.lost_reason(), Some(LostReason::Expired));
+    }
 
     #[tokio::test]
     async fn cancelling_a_token_does_not_affect_the_lease() {

@@ -202,6 +202,21 @@ fn a_waiter_follows_a_release_by_a_round_trip_or_by_one_poll_if_the_notice_is_lo
     });
 }
 
+/// The holder does not ask its lease, because asking would notice the expiry and cancel the token.
+#[test]
+fn an_expiry_cancels_the_token_of_a_holder_that_only_waits_for_that() {
+    run_script(|mut fixture| {
+        Box::pin(async move {
+            let holder = fixture.connected().await;
+            let ttl = ms(250);
+            let guard = holder.lock("r").auto_extend(false).ttl(ttl).acquire().await.expect("free");
+            let cancellation = guard.cancellation_token();
+            tokio::time::timeout(ttl, cancellation.cancelled()).await.expect("cancelled within the TTL");
+            fixture.assert_took(guard.valid_until(), Duration::ZERO);
+        })
+    });
+}
+
 #[test]
 fn b26_b49_a_lease_ends_with_its_validity_and_the_next_holder_follows_its_ttl() {
     run_script(|mut fixture| {

@@ -29,6 +29,9 @@ const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a sleeping timer reads the clock, as the timers of `SystemClock` do.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(800);
 
+/// More sleeps of no length than this show a loop that never waits. Virtual time would stand still, and the test hang.
+const MAX_EMPTY_SLEEPS: u32 = 10_000;
+
 /// Asserts that `expected` has passed since `since`, to the millisecond that timers round up to.
 #[track_caller]
 fn assert_took(since: Instant, expected: Duration) {
@@ -42,6 +45,7 @@ struct VirtualClock {
     origin: Instant,
     /// Seconds for which the machine was suspended. Timers do not count them.
     suspended: Arc<AtomicU64>,
+    empty_sleeps: Arc<AtomicU32>,
 }
 
 impl Clock for VirtualClock {
@@ -51,6 +55,10 @@ impl Clock for VirtualClock {
     }
 
     fn sleep(&self, span: Duration) -> SleepFuture {
+        if span.is_zero() {
+            let earlier = self.empty_sleeps.fetch_add(1, Ordering::Relaxed);
+            assert!(earlier < MAX_EMPTY_SLEEPS, "a task spins at {:?}, instead of waiting", self.now());
+        }
         let (clock, until) = (self.clone(), self.now() + span);
         Box::pin(async move {
             while clock.now() < until {
@@ -190,7 +198,8 @@ impl Fixture {
         let script = Arc::new(Script { queued, ..Script::default() });
         let replay = Arc::new(ReplayRecorder::default());
         let recorder: Arc<dyn Recorder> = Arc::clone(&replay) as _;
-        let clock = VirtualClock { origin: Instant::now(), suspended: Arc::default() };
+        let clock =
+            VirtualClock { origin: Instant::now(), suspended: Arc::default(), empty_sleeps: Arc::default() };
         let settings = Settings {
             recorder: Some(recorder),
             mutants: Mutants::NONE,
