@@ -33,6 +33,8 @@ const COUNTER: &str = "counter";
 
 const SEED: u64 = 7;
 const TTL: Duration = Duration::from_millis(500);
+/// The TTL, less the default allowance of 16% for clock drift.
+const MAX_VALIDITY: Duration = Duration::from_millis(420);
 const NODE_TIMEOUT: Duration = Duration::from_millis(120);
 const MIN_LATENCY: Duration = Duration::from_millis(2);
 const MAX_LATENCY: Duration = Duration::from_millis(4);
@@ -54,7 +56,7 @@ fn with_the_token_check_the_count_is_3000() {
     assert!(run.rejected_writes > 0, "no write was late");
     assert_eq!(run.findings.errors(), Vec::<String>::new());
     print_uncaptured(&format!(
-        "turmoil: {} of 3000 with the token check, which rejected {} late writes",
+        "turmoil: {} of 3000 under partitions, with {} late writes rejected",
         run.count, run.rejected_writes
     ));
 }
@@ -130,6 +132,11 @@ async fn increment_many_times(mut worker: Worker, progress: Arc<Progress>) {
     while progress.of(index) < INCREMENTS_PER_WORKER {
         let operation_id = (index as u128) << 64 | u128::from(progress.of(index));
         let guard = worker.locks.lock(COUNTER).auto_extend(false).timeout(DEADLINE).await.expect("the lock");
+        let remaining = guard.remaining();
+        assert!(
+            remaining <= MAX_VALIDITY,
+            "the guard is valid for {remaining:?}, beyond its drift allowance"
+        );
         if worker.increment(COUNTER, Some(&guard), THINK_TIME, operation_id).await {
             progress.add_one(index);
         }

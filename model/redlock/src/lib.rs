@@ -2,7 +2,7 @@
 //!
 //! Two clients each try once to take a lock on three nodes, and to add 1 to a stored value. The checker tries every
 //! order of their steps and of three faults: a node's clock drifts, a client pauses, and the network is partitioned.
-//! `tests/verdicts.rs` runs the searches, and stateright's Explorer shows the states in a browser:
+//! `tests/verdicts.rs` runs the main searches, and stateright's Explorer shows the states in a browser:
 //!
 //! ```text
 //! cargo test -p redfence-model-redlock
@@ -43,8 +43,10 @@ use redfence_proto::wait::retry::Backoff;
 use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp, Ttl};
 use stateright::{Model, Property};
 
-const NODES: usize = 3;
-const CLIENTS: usize = 2;
+/// The number of lock nodes.
+pub const NODES: usize = 3;
+/// The number of clients.
+pub const CLIENTS: usize = 2;
 /// In ticks. The shipped code sees a tick as a millisecond.
 const TTL: u64 = 3;
 

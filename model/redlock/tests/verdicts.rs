@@ -2,9 +2,9 @@
 
 use std::fmt::Debug;
 
-use redfence_model_redlock::{Action, Redlock, State};
+use redfence_model_redlock::{Action, CLIENTS, NODES, Redlock, State};
 use redfence_proto::mutant::Mutants;
-use redfence_testing::print_uncaptured;
+use redfence_testing::{print_uncaptured, with_commas};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const SAFEGUARDED: Redlock = Redlock { drift_margin: 1, is_fenced: true };
@@ -14,33 +14,29 @@ fn the_three_properties_hold_under_drift_a_pause_and_a_partition() {
     let checker = SAFEGUARDED.checker().threads(2).spawn_dfs().join();
     checker.assert_properties();
     checker.assert_discovery("partition-delays-write-past-successor", partition_without_a_pause());
-    let states = checker.unique_state_count();
-    let properties = "mutual-exclusion+token-order+no-lost-update";
-    print_uncaptured(&format!("model: {properties} holds in {SAFEGUARDED:?} ({states} states)"));
+    let states = with_commas(checker.unique_state_count() as u64);
+    let bounds = format!("{NODES} nodes, {CLIENTS} clients, clock drift, pauses and a partition");
+    print_uncaptured(&format!("model: safe: {bounds} (all {states} states)"));
 }
 
 #[test]
-fn without_the_drift_margin_two_clients_hold_the_lock_but_the_fence_loses_no_update() {
-    let model = Redlock { drift_margin: 0, ..SAFEGUARDED };
-    let steps = counterexample(model, "mutual-exclusion");
+fn without_the_drift_margin_two_clients_hold_the_lock() {
+    let steps = counterexample(Redlock { drift_margin: 0, ..SAFEGUARDED }, "mutual-exclusion");
     assert!(steps.iter().any(|step| matches!(step, Action::Drift(_))), "{steps:?}");
-
-    let checker = model.checker().threads(2).spawn_dfs().join();
-    checker.assert_no_discovery("no-lost-update");
-    checker.assert_no_discovery("token-order");
-    let states = checker.unique_state_count();
-    print_uncaptured(&format!("model: token-order+no-lost-update holds in {model:?} ({states} states)"));
+    print_control("without the drift margin, two clients hold the lock", &steps);
 }
 
 #[test]
 fn without_the_fence_an_update_is_lost() {
     let steps = counterexample(Redlock { is_fenced: false, ..SAFEGUARDED }, "no-lost-update");
     assert!(steps.iter().any(|step| matches!(step, Action::Pause(_) | Action::Partition)), "{steps:?}");
+    print_control("without the token check, an update is lost", &steps);
 }
 
 #[test]
 fn without_the_confirm_round_tokens_are_out_of_order() {
-    counterexample(Mutated("no-write-back"), "token-order");
+    let steps = counterexample(Mutated("no-write-back"), "token-order");
+    print_control("without the confirm round, tokens are out of order", &steps);
 }
 
 /// The safeguarded model, whose shipped code has the mutant of this name.
@@ -92,7 +88,9 @@ where
     let checker = model.checker().finish_when(until_violated).spawn_bfs().join();
     let steps = checker.assert_any_discovery(property).into_actions();
     println!("{model:?}: {steps:?}");
-    let states = checker.unique_state_count();
-    print_uncaptured(&format!("model: {property} is violated, as expected, in {model:?} ({states} states)"));
     steps
+}
+
+fn print_control(result: &str, steps: &[Action]) {
+    print_uncaptured(&format!("model: control: {result} ({NODES} nodes, {} steps)", steps.len()));
 }

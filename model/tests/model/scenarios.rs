@@ -8,7 +8,7 @@ use redfence_model::world::scenario::{self, Scenario, Size, Verdict};
 use redfence_proto::mutant::Mutant;
 
 macro_rules! claims {
-    ($($test:ident: $scenario:literal, $property:ident $verdict:ident;)+) => {
+    ($($test:ident: $scenario:literal, $claim:expr;)+) => {
         pub(super) const SCENARIOS: &[&str] = &[$($scenario),+];
     };
 }

@@ -27,7 +27,7 @@ fn with_the_token_check_the_count_is_3000() {
     assert_eq!(run.count, 3000);
     assert!(run.rejected_writes > 0, "no write was late");
     print_uncaptured(&format!(
-        "Redis: {} of 3000 with the token check, which rejected {} late writes",
+        "Redis: {} of 3000 under partitions, with {} late writes rejected",
         run.count, run.rejected_writes
     ));
 }

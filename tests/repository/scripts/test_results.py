@@ -5,16 +5,17 @@ import pytest
 CARGO_TEST = """\
      Running tests/redis/partitions/main.rs (target/debug/deps/partitions_redis-1)
 Redis: 2990 of 3000 without the token check
-test three_thousand_needs_fencing::with ... Redis: 3000 of 3000 with the token check, which rejected 5 late writes
+test three_thousand_needs_fencing::with ... Redis: 3000 of 3000 under partitions, with 5 late writes rejected
      Running tests/sim/three_thousand_needs_fencing.rs (target/debug/deps/partitions_turmoil-1)
-turmoil: 3000 of 3000 with the token check, which rejected 4 late writes
+turmoil: 3000 of 3000 under partitions, with 4 late writes rejected
 turmoil: 2980 of 3000 without the token check
      Running tests/claims/main.rs (target/debug/deps/claims-1)
-model: token-order holds in tokens (100 states)
-model: no-lost-update holds in fence (20 states)
-deployment: 3 nodes and a restart (30 reduced states)
-deployment: 5 nodes and a pause (20 reduced states)
-model: no-lost-update is violated, as expected, in no-token (3 states)
+model: safe: 3 nodes and a restart (all 1,000 reduced states)
+model: control: without the token check, an update is lost (5 nodes, a random run)
+test claims::five_nodes ... model: safe: 5 nodes and a pause (all 20 reduced states)
+     Running tests/verdicts.rs (target/debug/deps/verdicts-1)
+model: safe: 3 nodes and pauses (all 30 states)
+model: control: without the drift margin, two clients hold the lock (3 nodes, 10 steps)
 """
 
 PROOF = """\
@@ -23,11 +24,10 @@ proof: z3 proved 9 obligations, and refuted 2 wrong rules
 """
 
 RESULTS = {
-    "model": "safe with 5 nodes and a pause (20 reduced states); with 3 nodes and a restart (30 reduced states); "
-    "2 claims hold, and 1 controls fail without their safeguard (123 states)",
-    "turmoil": "3000 of 3000 with the token check, which rejected 4 late writes; 2980 without it",
-    "Redis": "3000 of 3000 with the token check, which rejected 5 late writes; 2990 without it",
-    "proof": "z3 proved 9 obligations, and refuted 2 wrong rules",
+    "model": "no second holder or lost update in 3 complete searches; 2 controls fail as they must",
+    "turmoil": "3000 of 3000 under partitions, with 4 late writes rejected; 2980 without the token check",
+    "Redis": "3000 of 3000 under partitions, with 5 late writes rejected; 2990 without the token check",
+    "proof": "token order and exclusion for any number of nodes (z3 proved 9 obligations, and refuted 2 wrong rules)",
 }
 
 CARGO = """case "$*" in
@@ -81,7 +81,8 @@ def test_nothing_has_run_after_a_failed_build(machine):
 @pytest.mark.parametrize(
     ("name", "figure", "program"),
     [
-        ("model", "model: token-order holds", "claims"),
+        ("model", "model: safe: 5 nodes", "claims"),
+        ("model", "model: safe: 3 nodes and pauses", "verdicts"),
         ("turmoil", "turmoil: 2980", "partitions_turmoil"),
         ("Redis", "Redis: 3000", "partitions_redis"),
     ],
@@ -89,6 +90,12 @@ def test_nothing_has_run_after_a_failed_build(machine):
 def test_a_failed_test_shows_no_figure(machine, name, figure, program):
     lines = [line for line in CARGO_TEST.splitlines(keepends=True) if figure not in line]
     assert run(machine, cargo_test="".join(lines) + failure(program)) == (1, RESULTS | {name: FAILED})
+
+
+@pytest.mark.parametrize("figure", ["model: safe", "model: control"])
+def test_the_model_needs_both_searches_and_controls(machine, figure):
+    lines = [line for line in CARGO_TEST.splitlines(keepends=True) if figure not in line]
+    assert run(machine, cargo_test="".join(lines))[1] == RESULTS | {"model": FAILED}
 
 
 def test_a_failed_proof_shows_no_figure(machine):

@@ -44,7 +44,7 @@ mod waiting;
 pub use child::ChildProcess;
 #[cfg(feature = "servers")]
 pub use live_test::{Live, TestOutcome, live_required, soak};
-pub use output::print_uncaptured;
+pub use output::{print_uncaptured, with_commas};
 #[cfg(feature = "servers")]
 pub use prerequisites::{
     require_feature, require_nothing, require_program, require_redis_7, require_redis_cli,
