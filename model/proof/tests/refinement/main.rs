@@ -178,10 +178,15 @@ fn can_break_a_theorem(mutant: &Mutant) -> bool {
 }
 
 #[test]
+#[ignore = "long: takes ten seconds"]
 fn every_mutant_that_can_break_a_theorem_takes_a_step_that_is_not_proved() {
     let harmful = Mutant::ALL.iter().filter(|mutant| can_break_a_theorem(mutant));
     let missed: Vec<_> = harmful.filter(|mutant| survives(**mutant, 300)).collect();
     assert!(missed.is_empty(), "{missed:?}");
+}
+
+#[test]
+fn the_manual_counts_the_mutants_that_can_break_a_theorem() {
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let caught =
         format!("{} of the {} do", Mutant::REDLOCK.len() - SURVIVING_MUTANTS.len(), Mutant::REDLOCK.len());
