@@ -55,7 +55,7 @@ def main(forms: list[str]) -> None:
         raise SystemExit(__doc__)
     server = Path(os.environ.get("REDFENCE_BIN") or PROJECT.parent / "target/debug/redfence").absolute()
     if "client" in forms and not server.is_file():
-        raise SystemExit(f"{server} does not exist; run cargo build, or set REDFENCE_BIN")
+        raise SystemExit(f"{server} does not exist; run cargo build -p redfence-cli, or set REDFENCE_BIN")
     for name in [name for name in os.environ if name.startswith(("REDFENCE_", "PYTHONPATH"))]:
         del os.environ[name]
     for form in forms:

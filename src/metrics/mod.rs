@@ -3,12 +3,8 @@
 //! The library records them through the `metrics` crate. Install a recorder for the same version of it,
 //! such as `metrics-exporter-prometheus`, and call [`describe`] once:
 //!
-//! ```
-//! let exporter = metrics_exporter_prometheus::PrometheusBuilder::new().install_recorder()?;
-//! redfence::metrics::describe();
-//! assert!(exporter.render().contains("redfence_build_info"));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+// The crate `redfence-testing` runs the example, so that the tests of this one need no exporter.
+#![cfg_attr(not(doctest), doc = include_str!("example.md"))]
 //!
 //! [`ALL`] lists every metric. No label holds the name of a resource, because each value of a label
 //! costs a time series; [`label_classes`] adds its class. `docs/operations/monitoring.md` in the

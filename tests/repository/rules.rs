@@ -19,30 +19,6 @@ fn every_file_that_a_rule_points_at_exists() {
     }
 }
 
-/// `cargo run` must mean the tour, and `cargo run --bin explore` the explorer: neither may be
-/// ambiguous.
-#[test]
-fn the_commands_of_the_readme_name_one_binary_each() {
-    let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
-    let output = std::process::Command::new(env!("CARGO"))
-        .args(arguments)
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let workspace: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let packages = workspace["packages"].as_array().expect("packages");
-    let default_runs: Vec<_> =
-        packages.iter().filter_map(|package| package["default_run"].as_str()).collect();
-    assert_eq!(default_runs, ["redfence"], "what `cargo run` runs");
-    let targets = packages.iter().flat_map(|package| package["targets"].as_array().into_iter().flatten());
-    let is_binary = |target: &&serde_json::Value| target["kind"][0] == "bin";
-    let binaries: Vec<_> = targets.filter(is_binary).filter_map(|target| target["name"].as_str()).collect();
-    for name in ["redfence", "explore"] {
-        assert_eq!(binaries.iter().filter(|binary| **binary == name).count(), 1, "{name} in {binaries:?}");
-    }
-}
-
 /// The number of a field report, the file of its test, and the test's name.
 type ReportTests = BTreeSet<(String, String, String)>;
 

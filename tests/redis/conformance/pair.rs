@@ -36,6 +36,21 @@ impl Embedded {
     }
 }
 
+/// The server that executes the Lua scripts, where the embedded node executes their specification.
+enum LuaServer {
+    Redis(Box<RedisServer>),
+    Interpreter(Embedded),
+}
+
+impl LuaServer {
+    fn address(&self) -> SocketAddr {
+        match self {
+            Self::Redis(server) => server.addr(),
+            Self::Interpreter(node) => node.address(),
+        }
+    }
+}
+
 /// An embedded node and a Redis server, with a connection to each.
 pub(crate) struct ServerPair {
     pub(crate) embedded: Client,
@@ -43,20 +58,31 @@ pub(crate) struct ServerPair {
     /// A part of a script, and the text that replaces it in the requests to Redis.
     pub(crate) edit: Option<(&'static str, String)>,
     node: Embedded,
-    server: RedisServer,
+    server: LuaServer,
 }
 
 impl ServerPair {
     pub(crate) fn start(resp: Resp) -> Self {
-        let (node, server) = (Embedded::start(), RedisServer::with(Options::new().append_only(false)));
+        let server = RedisServer::with(Options::new().append_only(false));
+        Self::beside(LuaServer::Redis(Box::new(server)), resp)
+    }
+
+    /// In place of Redis, a second embedded node interprets every script.
+    pub(crate) fn with_interpreter() -> Self {
+        let node = Embedded::with(&NodeOptions::new().interpret_all_scripts(true));
+        Self::beside(LuaServer::Interpreter(node), Resp::V2)
+    }
+
+    fn beside(server: LuaServer, resp: Resp) -> Self {
+        let node = Embedded::start();
         let embedded = Client::connect(node.address()).upgrade(resp);
-        let real = Client::connect(server.addr()).upgrade(resp);
+        let real = Client::connect(server.address()).upgrade(resp);
         Self { embedded, real, edit: None, node, server }
     }
 
     /// New connections to the same nodes.
     pub(crate) fn connect(&self) -> (Client, Client) {
-        (Client::connect(self.node.address()), Client::connect(self.server.addr()))
+        (Client::connect(self.node.address()), Client::connect(self.server.address()))
     }
 
     /// Sends one request to both servers. Returns the embedded node's reply, then that of Redis.

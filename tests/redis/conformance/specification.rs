@@ -14,7 +14,7 @@ use redfence_proto::{Owner, Request, Ttl, Vote};
 use crate::calls::{Call, Contents, Row, SendMode, TTL_UNIT, compare_call, rounded, words};
 use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
-use crate::support::live;
+use crate::support::{live, print_uncaptured, require_nothing};
 use crate::wire::{RedisReply, Resp};
 
 const OWNERS: [u128; 5] = [0xA, 0xA, 0xA, 0xB, u128::MAX];
@@ -439,7 +439,20 @@ fn compare(pair: &mut ServerPair, node: &mut Server, step: &Step) -> Result<(), 
 
 #[live]
 fn the_specification_the_embedded_node_and_redis_agree() {
-    let mut pair = ServerPair::start(Resp::V2);
+    compare_sequences(ServerPair::start(Resp::V2));
+    print_uncaptured("Lua: on Redis, the lock's scripts agree with the specification that the models search");
+}
+
+/// It needs no server, so a wrong script is noticed on a machine without Redis too.
+#[live(needs = require_nothing)]
+fn the_specification_and_the_interpreted_scripts_agree() {
+    compare_sequences(ServerPair::with_interpreter());
+    print_uncaptured(
+        "Lua: on an embedded node, the lock's scripts agree with the specification that the models search",
+    );
+}
+
+fn compare_sequences(mut pair: ServerPair) {
     check(200, draw, |steps| {
         pair.request(&["FLUSHALL"]);
         let mut node = Server::default();

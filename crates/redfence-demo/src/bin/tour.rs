@@ -24,7 +24,7 @@ type AnyError = Box<dyn Error + Send + Sync>;
 fn main() -> ExitCode {
     if std::env::args_os().len() > 1 {
         eprintln!(
-            "The demo takes no arguments. For other sizes or real nodes, see: cargo run --release -- tour --help"
+            "The demo takes no arguments. For other sizes or real nodes, see: cargo run --release -p redfence-cli -- tour --help"
         );
         return ExitCode::from(USAGE);
     }

@@ -68,3 +68,8 @@ pub use tls::{Certificates, Issued};
 pub use waiting::{CheckResult, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, wait_until};
 #[cfg(feature = "servers")]
 pub use waiting::{eventually, eventually_async};
+
+/// Runs an example of the library, whose own tests do not depend on an exporter.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../src/metrics/example.md")]
+struct MetricsExample;
