@@ -12,20 +12,19 @@ const TEST: &str = "--edges=normal,build,dev";
 #[test]
 fn plain_cargo_test_builds_no_database_and_no_metrics() {
     let built = packages(&[TEST]);
-    let has = |name: &str| built.iter().any(|package| name_of(package) == name);
-    assert!(has("stateright") && has("turmoil"), "{built:#?}");
+    assert!(contains(&built, "stateright") && contains(&built, "turmoil"), "{built:#?}");
     for name in ["tokio-postgres", "libsqlite3-sys", "metrics"] {
-        assert!(!has(name), "`cargo tree {TEST} --invert {name}` shows what needs it");
+        assert!(!contains(&built, name), "`cargo tree {TEST} --invert {name}` shows what needs it");
     }
 }
 
 #[test]
 fn the_explorer_reuses_what_cargo_test_has_compiled() {
     let of_explorer = packages(&[RUN, "--package=redfence-model"]);
-    let names: BTreeSet<_> = of_explorer.iter().map(|package| name_of(package)).collect();
-    assert!(names.contains("tokio"), "{names:?}");
+    assert!(contains(&of_explorer, "tokio"), "{of_explorer:#?}");
+    let needed: BTreeSet<_> = of_explorer.iter().map(|package| without_features(package)).collect();
     let mut only_in_run = &packages(&[RUN]) - &packages(&[TEST]);
-    only_in_run.retain(|package| names.contains(name_of(package)));
+    only_in_run.retain(|package| needed.contains(without_features(package)));
     assert!(
         only_in_run.is_empty(),
         "add the dev-dependency that changes these features to redfence-test-features: {only_in_run:#?}"
@@ -55,8 +54,12 @@ fn packages(options: &[&str]) -> BTreeSet<String> {
     lines.map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
-fn name_of(package: &str) -> &str {
-    package.split(' ').next().expect("a name")
+fn contains(packages: &BTreeSet<String>, name: &str) -> bool {
+    packages.iter().any(|package| package.split(' ').next() == Some(name))
+}
+
+fn without_features(package: &str) -> &str {
+    package.rsplit_once(" [").expect("a list of features").0
 }
 
 fn cargo(arguments: &[&str]) -> String {
