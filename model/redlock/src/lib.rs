@@ -31,6 +31,8 @@
 //! The main model, `redfence_model::world`, adds replies in flight, extensions, releases and restarts. It shares no code
 //! with this one.
 
+mod describe;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -41,7 +43,7 @@ use redfence_proto::redlock::{Config, Event, Input, Mode, Operation, Output, Rou
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::wait::retry::Backoff;
 use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp, Ttl};
-use stateright::{Model, Property};
+use stateright::{Model, Path, Property};
 
 /// The number of lock nodes.
 pub const NODES: usize = 3;
@@ -200,11 +202,10 @@ impl Model for Redlock {
                 let client = &mut next.clients[id];
                 client.stage = Stage::Acquiring;
                 client.earlier_token = state.tokens().max();
-                let owner = Owner::from_bits(id as u128 + 1);
                 let mut outputs = Vec::new();
                 // A client that has seen no earlier token proposes none.
                 let hint = 0;
-                client.session = Some(Session::new(config, owner, hint, client.now(), &mut outputs));
+                client.session = Some(Session::new(config, owner(id), hint, client.now(), &mut outputs));
                 client.perform(outputs);
             }
             Action::Request { client, node } => {
@@ -305,6 +306,19 @@ impl Model for Redlock {
             }),
         ]
     }
+
+    fn format_action(&self, action: &Action) -> String {
+        action.sentence()
+    }
+
+    fn as_svg(&self, path: Path<State, Action>) -> Option<String> {
+        Some(path.last_state().picture())
+    }
+}
+
+/// The value of a client's keys.
+fn owner(client: usize) -> Owner {
+    Owner::from_bits(client as u128 + 1)
 }
 
 impl Redlock {
