@@ -71,7 +71,8 @@ pub fn description(entry: &Entry) -> String {
         let search = if scenario.is_reduced() { "; reduced model" } else { "" };
         format!("nodes: {}, clients: {}{search}", scenario.settings.nodes, scenario.settings.clients)
     });
-    let assumed = entry.assumptions.iter().map(|(_, value)| value.clone());
+    let assumed =
+        entry.assumptions.iter().filter(|(name, _)| *name != "mutant").map(|(_, value)| value.clone());
     let assumed = assumed.filter(|value| value != "none" && value != "not modeled");
     let assumes = counts.into_iter().chain(assumed).collect::<Vec<_>>().join("; ");
     let verdicts: Vec<String> = entry.expect.iter().map(format_finding).collect();

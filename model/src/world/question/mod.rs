@@ -5,6 +5,7 @@
 
 mod answer;
 mod base;
+mod hidden;
 mod name;
 mod setting;
 mod validation;
@@ -13,6 +14,7 @@ mod wording;
 
 pub use answer::{Answer, DEFAULT_TIME, answer, holding_invariants};
 pub use base::{CUSTOM, base_name, is_question};
+pub use hidden::hidden_settings;
 pub use name::{Error, command, find, with_changes};
 pub use setting::{Setting, Values};
-pub use wording::{bounds_in_words, in_words};
+pub use wording::{bounds_in_words, in_words, size_in_words};

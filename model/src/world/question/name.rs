@@ -39,6 +39,18 @@ fn changes(name: &str) -> impl Iterator<Item = (&str, &str)> {
     name.split(SEPARATOR).skip(1).map(|change| change.split_once('=').unwrap_or((change, "")))
 }
 
+/// The name with its numbers in their plain form, which a command and an address can have unquoted.
+fn normalized(name: &str) -> String {
+    let mut normalized = base_name(name).to_owned();
+    for (setting, value) in changes(name) {
+        let plain = |number: &str| Some(number.trim().parse::<u8>().ok()?.to_string());
+        let numbers: Option<Vec<String>> = value.split(',').map(plain).collect();
+        let value = numbers.map_or(value.to_owned(), |numbers| numbers.join(","));
+        let _ = write!(normalized, "{SEPARATOR}{setting}={value}");
+    }
+    normalized
+}
+
 /// The command that asks this question.
 pub fn command(name: &str) -> String {
     let mut command = "explore check".to_owned();
@@ -60,6 +72,8 @@ pub fn find(name: &str) -> Result<Scenario, Error> {
     if !is_question(name) {
         return scenario::find(name).map_err(Error::Unknown);
     }
+    let name = normalized(name);
+    let name = name.as_str();
     let mut questions = QUESTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(known) = questions.get(name) {
         return Ok(known.clone());

@@ -14,6 +14,11 @@ pub fn in_words(question: &Scenario) -> String {
         Mode::Fenced => "the fenced lock",
         Mode::Classic => "classic Redlock",
     };
+    let lock = if question.is_shipped() {
+        lock.to_owned()
+    } else {
+        format!("a deliberately wrong variant of {lock}")
+    };
     let bounds = bounds_in_words(settings);
     match base_name(question.name) {
         CUSTOM => format!("Is {lock} safe with {bounds}?"),
@@ -21,9 +26,14 @@ pub fn in_words(question: &Scenario) -> String {
     }
 }
 
+/// The size, such as "3 nodes, 2 clients".
+pub fn size_in_words(settings: &Settings) -> String {
+    format!("{}, {}", count(settings.nodes, "node"), count(settings.clients, "client"))
+}
+
 /// The size, the faults and the changed settings, such as "3 nodes, 2 clients and a pause".
 pub fn bounds_in_words(settings: &Settings) -> String {
-    let mut parts = vec![count(settings.nodes, "node"), count(settings.clients, "client")];
+    let mut parts = vec![size_in_words(settings)];
     parts.extend(Setting::all().filter_map(|setting| phrase(setting, settings)));
     if settings.faults == CUSTOM_SETTINGS.faults {
         parts.push("no fault".to_owned());

@@ -31,6 +31,11 @@ impl Scenario {
         self.settings.mutants.name()
     }
 
+    /// Whether the scenario runs the rules as they ship, without a mutant or another wrong rule.
+    pub fn is_shipped(&self) -> bool {
+        self.mutant().is_none() && !self.has_wrong_rule()
+    }
+
     /// Whether the verdicts on the invariants come from the reduced model.
     pub fn is_reduced(&self) -> bool {
         let properties = self.expect.iter().map(|expect| expect.property);

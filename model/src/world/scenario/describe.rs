@@ -48,6 +48,9 @@ pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
             .into(),
         ),
     ];
+    if let Some(mutant) = settings.mutants.name() {
+        list.push(("mutant", format!("{mutant}, a deliberately wrong variant of the protocol")));
+    }
     let faults: Vec<String> = Fault::ALL
         .iter()
         .zip(settings.faults.counts())
