@@ -14,10 +14,39 @@ pub(crate) const REDUCTIONS: &str =
 /// The steps of the last random runs, if there is no deadline. They take about a minute.
 const MANY_STEPS: usize = 20_000_000;
 
+/// What has cut a search.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Limit {
+    /// The number of states.
+    States,
+    /// The deadline, or a request to stop.
+    Time,
+    /// The memory for the states.
+    Memory,
+}
+
+impl Limit {
+    /// The limit at which a search that has just ended was cut, if any.
+    fn reached_by(search: &SearchOutcome, control: &Control) -> Option<Self> {
+        if !search.is_cut() {
+            None
+        } else if control.max_states.is_some_and(|max| search.states >= max) {
+            Some(Self::States)
+        } else if control.has_ended() {
+            Some(Self::Time)
+        } else {
+            // A search without states was not needed.
+            (search.states > 0).then_some(Self::Memory)
+        }
+    }
+}
+
 /// What [`decide`] has found.
 pub(crate) struct Decision {
     /// The last depth-first search.
     pub(crate) search: SearchOutcome,
+    /// The limit at which that search was cut, if any.
+    pub(crate) limit: Option<Limit>,
     /// One for each property.
     pub(crate) discoveries: Vec<Discovery>,
     /// The number of random runs that have violated none of the undecided invariants.
@@ -39,13 +68,15 @@ pub(crate) fn decide(scenario: &Scenario, threads: usize, control: &Control) -> 
     decider
         .take_random_runs(if scenario.expect.iter().any(may_hold) { FEW_STEPS } else { MANY_STEPS }, control);
     let deadline = control.deadline.map(|end| began + end.saturating_duration_since(began) * 2 / 3);
-    let search = decider.search(threads, &Control { deadline, ..control.clone() });
+    let search_control = Control { deadline, ..control.clone() };
+    let search = decider.search(threads, &search_control);
+    let limit = Limit::reached_by(&search, &search_control);
     decider.take_random_runs(if control.deadline.is_some() { usize::MAX } else { MANY_STEPS }, control);
 
     // The remaining searches are small, and have limits of their own.
     let control = &Control { deadline: None, max_states: None, ..control.clone() };
     let discoveries = scenario.expect.iter().map(|expect| decider.discovery(expect, control)).collect();
-    Decision { search, discoveries, random_runs: decider.random_runs }
+    Decision { search, limit, discoveries, random_runs: decider.random_runs }
 }
 
 /// The invariants that a depth-first search within the limits of `control` shows to hold.

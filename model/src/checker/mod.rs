@@ -12,4 +12,5 @@ mod meaning;
 pub mod registry;
 pub(crate) mod replay;
 
+pub use invariants::Limit;
 pub use redfence_model_core::check::*;

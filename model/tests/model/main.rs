@@ -14,6 +14,7 @@ mod docs;
 mod drawings;
 mod graph;
 mod marks;
+mod proof;
 mod question;
 mod queue;
 mod registry;

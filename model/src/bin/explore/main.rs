@@ -93,6 +93,9 @@ enum Command {
     ///   unknown                    The search was cut short, and random runs found
     ///                              no violation.
     ///
+    /// An unknown property names the theorems of model/proof/README.md that cover it, if
+    /// the question meets their assumptions. That changes neither verdict nor exit code.
+    ///
     /// A warning follows if a chosen fault never happened, if no lock was granted after
     /// it, or if an unfenced store is safe only because a write takes no time.
     ///
