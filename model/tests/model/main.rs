@@ -12,6 +12,7 @@ mod conditions;
 mod counterexamples;
 mod docs;
 mod drawings;
+mod form;
 mod graph;
 mod marks;
 mod proof;

@@ -1,71 +1,10 @@
-//! Tests the explorer's HTTP server: every route, and invalid input.
+//! Tests the explorer's HTTP server: every route, and invalid input. `form.rs` tests the searches of `/run`.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 
 use redfence_testing::{DEADLINE, wait_until};
 
 use crate::server::Server;
-
-impl Server {
-    fn start() -> Self {
-        Self::with(&[])
-    }
-
-    fn request(&self, head: &str, body: &str) -> Reply {
-        let mut stream = TcpStream::connect(&self.address).expect("it listens");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
-        let length = body.len();
-        let form = "Content-Type: application/x-www-form-urlencoded";
-        write!(stream, "{head}\r\n{form}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
-            .expect("sent");
-        let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).expect("an answer");
-        let text = String::from_utf8_lossy(&bytes).into_owned();
-        let status = text.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
-        Reply { status, head: head.to_ascii_lowercase(), body: body.to_owned() }
-    }
-
-    fn get(&self, path: &str) -> Reply {
-        self.request(&format!("GET {path} HTTP/1.1\r\nHost: {}", self.address), "")
-    }
-
-    fn post(&self, path: &str, body: &str) -> Reply {
-        self.request(&format!("POST {path} HTTP/1.1\r\nHost: {}", self.address), body)
-    }
-
-    /// Repeats a GET request until its search has finished.
-    fn get_after_search(&self, path: &str) -> Reply {
-        wait_until(DEADLINE * 2, || Some(self.get(path)).filter(|reply| reply.status != 202))
-    }
-
-    fn progress(&self) -> serde_json::Value {
-        serde_json::from_str(&self.get("/run/progress").body).expect("one JSON document")
-    }
-
-    fn wait_for_the_run(&self) -> serde_json::Value {
-        wait_until(DEADLINE, || Some(self.progress()).filter(|progress| progress["running"] == false))
-    }
-}
-
-struct Reply {
-    status: u16,
-    head: String,
-    body: String,
-}
-
-impl Reply {
-    #[track_caller]
-    fn assert_contains(&self, status: u16, parts: &[&str]) -> &Self {
-        assert_eq!(self.status, status, "{}", self.body);
-        for part in parts {
-            assert!(self.body.contains(part), "{part} is not in\n{}", self.body);
-        }
-        self
-    }
-}
 
 #[test]
 fn every_page_is_served_and_loads_nothing_from_other_hosts() {
@@ -111,6 +50,21 @@ fn every_page_is_served_and_loads_nothing_from_other_hosts() {
             !body.contains("http://") && !body.contains("https://") && !body.contains("src=\"//"),
             "{path}"
         );
+    }
+}
+
+#[test]
+fn the_table_of_scenarios_explains_its_verdicts_and_every_property() {
+    let page = Server::start().get("/scenarios");
+    page.assert_contains(
+        200,
+        &["violated in 11 steps", "<dt>\u{b7}</dt>", "reached</span></dt>", "about a real system"],
+    );
+    for scenario in redfence_model::world::scenario::everything() {
+        for name in scenario.expect.iter().map(|expect| expect.property.as_str()) {
+            let term = if name.starts_with("fault-") { "fault-NAME" } else { name };
+            assert!(page.body.contains(&format!("<dt>{term}</dt>")), "{name}");
+        }
     }
 }
 
@@ -248,140 +202,6 @@ fn foreign_hosts_and_cross_origin_posts_are_refused() {
 }
 
 #[test]
-fn a_search_reports_its_progress_and_outcome() {
-    let server = Server::start();
-    assert_eq!(server.progress()["running"], false);
-    server.post("/run", "scenario=fact7-classic").assert_contains(303, &[]);
-    let end = server.wait_for_the_run();
-    assert_eq!(end["ended"], serde_json::Value::Null);
-    assert_eq!(end["outcome"]["ok"], true, "{end}");
-    assert_eq!(end["states"], end["outcome"]["expected_states"]);
-    server.get("/run").assert_contains(200, &["as expected", "complete"]);
-    server.get("/scenarios").assert_contains(200, &["found as expected in this session"]);
-}
-
-#[test]
-fn a_search_ends_at_its_bounds_or_when_it_is_cancelled_and_is_the_only_one() {
-    let server = Server::start();
-    server.post("/run", "scenario=j2-two-joiners&states=20000&seconds=60").assert_contains(303, &[]);
-    let end = server.wait_for_the_run();
-    assert_eq!(end["ended"], "state limit reached");
-    server.get("/run").assert_contains(200, &["not searched exhaustively"]);
-    server.post("/run", "scenario=j2-two-joiners").assert_contains(303, &[]);
-    server.post("/run", "scenario=fact7-classic").assert_contains(409, &["one search at a time"]);
-    server.get("/run").assert_contains(200, &["Cancel"]);
-    server.get("/path/fact7-classic?steps=0").assert_contains(200, &["step 1 of 1"]);
-    server.get("/path/fact7-classic?steps=0.").assert_contains(200, &["step 1 of 1"]);
-    server.post("/run/cancel", "").assert_contains(303, &[]);
-    assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
-    assert!(
-        !server.get("/scenarios").body.contains("not found as expected"),
-        "no verdict contradicts the record"
-    );
-}
-
-/// The active mutant is a setting of each scenario, so searches with different mutants can run concurrently.
-#[test]
-fn a_picture_of_a_mutant_does_not_wait_for_a_search_of_the_shipped_protocol() {
-    let server = Server::start();
-    server.post("/run", "scenario=j2-two-joiners").assert_contains(303, &[]);
-    server.get("/trace/f3-no-write-back/token-order/svg").assert_contains(200, &["</svg>"]);
-    server.get("/path/f3-no-write-back?steps=0").assert_contains(200, &["step 1 of 1"]);
-    assert_eq!(server.progress()["running"], true, "the search goes on");
-    server.post("/run/cancel", "").assert_contains(303, &[]);
-    assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
-}
-
-#[test]
-fn a_scenario_can_be_changed_and_what_is_found_can_be_stepped_through() {
-    let server = Server::start();
-    server
-        .post("/run", "scenario=fact7-classic&empty-restart=1&pause=&margin=1&seconds=60")
-        .assert_contains(303, &[]);
-    let end = server.wait_for_the_run();
-    assert_eq!(end["scenario"], "fact7-classic~empty-restart=1", "{end}");
-    let found = end["outcome"]["properties"].as_array().expect("a list");
-    let exclusion =
-        found.iter().find(|property| property["name"] == "mutual-exclusion").expect("mutual-exclusion");
-    assert_eq!(
-        (&exclusion["found"], &exclusion["steps"]),
-        (&serde_json::json!("violated"), &serde_json::json!(11))
-    );
-    server.get("/run").assert_contains(
-        200,
-        &["violated in 11 steps", "/path/fact7-classic~empty-restart=1?steps=", "--fault empty-restart"],
-    );
-    let trace = server.get_after_search("/trace/fact7-classic~empty-restart=1/mutual-exclusion");
-    trace.assert_contains(200, &["step 11 of 11", "WIPE"]);
-    server.get("/path/fact7-classic~margin=3").assert_contains(400, &["margin", "at most 2"]);
-    server.get("/path/fact7-classic~sunshine=1").assert_contains(400, &["sunshine"]);
-    server.get("/path/fact7-classic~pause=many").assert_contains(400, &["not a number"]);
-    server.get("/path/fact3-tokens~margin=1").assert_contains(400, &["no clocks"]);
-    server.get("/path/nothing~pause=1").assert_contains(404, &["no scenario is named"]);
-}
-
-#[test]
-fn the_prefilled_form_asks_a_question_and_links_to_its_answer() {
-    let server = Server::start();
-    let fields = [
-        "name=\"nodes\" min=\"1\" max=\"5\" value=\"3\"",
-        "<option selected>fenced",
-        "<option selected>reads-and-writes",
-        "A client pauses",
-    ];
-    server.get("/run").assert_contains(200, &fields);
-    server
-        .post("/run", "scenario=custom&nodes=1&clients=2&fence=none&ttl=3&pause=1")
-        .assert_contains(303, &[]);
-    let name = "custom~nodes=1~fence=none~pause=1";
-    assert_eq!(server.wait_for_the_run()["scenario"], name);
-    let command = "explore check --nodes 1 --fence none --fault pause";
-    let shared = format!("/run?scenario={name}");
-    let page = server.get("/run");
-    page.assert_contains(200, &["holds within these bounds", "violated in 17 steps", command, &shared]);
-    let link = page.body.split('"').find(|link| link.contains("?steps=")).expect("a link to the steps");
-    server.get(link).assert_contains(200, &["AN UPDATE IS LOST", "step 17 of 17"]);
-    Server::start().get(&shared).assert_contains(200, &["<option selected>none", "max=\"5\" value=\"1\""]);
-    server
-        .post("/run", "scenario=custom&nodes=4&clients=3&seconds=77&states=7777")
-        .assert_contains(400, &["3/2, 3/3, 4/2", "max=\"5\" value=\"4\"", "value=\"77\"", "value=\"7777\""]);
-
-    server.post("/run", "scenario=custom&nodes=1").assert_contains(303, &[]);
-    server.wait_for_the_run();
-    server.get(&shared).assert_contains(200, &["violated in 17 steps"]);
-}
-
-/// A browser sends every field, also those that equal the scenario's.
-#[test]
-fn the_form_and_the_command_give_one_answer_for_the_same_visible_settings() {
-    let server = Server::start();
-    for base in ["custom", "s10-pause-after-check"] {
-        for (protocol, fence) in [("fenced", "none"), ("fenced", "reads-and-writes"), ("classic", "none")] {
-            let form = format!("scenario={base}&nodes=1&protocol={protocol}&fence={fence}&pause=1");
-            server.post("/run", &form).assert_contains(303, &[]);
-            let command =
-                format!("check {base} --nodes 1 --protocol {protocol} --fence {fence} --fault pause --json");
-            let printed = crate::cli::explore(&command.split(' ').collect::<Vec<_>>()).stdout;
-            let printed: serde_json::Value = serde_json::from_slice(&printed).expect("JSON");
-            let shown = server.wait_for_the_run();
-            for field in ["assumptions", "properties", "holds"] {
-                assert_eq!(shown["outcome"][field], printed["scenarios"][0][field], "{form}");
-            }
-            assert_eq!(shown["outcome"]["holds"], fence != "none", "{form}");
-        }
-    }
-}
-
-#[test]
-fn an_answer_is_headed_by_its_question_in_words_and_names_its_checker() {
-    let server = Server::start();
-    server.post("/run", "scenario=custom&pause=1").assert_contains(303, &[]);
-    assert_eq!(server.wait_for_the_run()["outcome"]["holds"], true);
-    let heading = "<h2>Is the fenced lock safe with 3 nodes, 2 clients and a pause?</h2>";
-    server.get("/run").assert_contains(200, &[heading, "Searched by stateright", "counters begin at 0,0,0"]);
-}
-
-#[test]
 fn every_step_of_a_question_that_holds_is_marked_as_safe() {
     let server = Server::start();
     let marked = |path: &str| {
@@ -410,23 +230,17 @@ fn a_browser_that_is_cut_short_offers_the_counterexample_of_the_answer() {
 }
 
 #[test]
-fn a_question_goes_on_with_random_runs_after_its_limit_on_states() {
-    let server = Server::start();
-    server
-        .post("/run", "scenario=custom&nodes=5&clients=3&pause=1&states=2000&seconds=2")
-        .assert_contains(303, &[]);
-    let end = server.wait_for_the_run();
-    assert_eq!(end["outcome"]["holds"], false, "{end}");
-    server.get("/run").assert_contains(200, &["unknown; no violation in "]);
-}
-
-#[test]
 fn staterights_explorer_serves_the_one_file_model_on_loopback() {
     let server = Server::of_command("stateright", &["--no-fence"]);
     assert!(server.address.starts_with("127.0.0.1:"), "{}", server.address);
     server.get("/").assert_contains(200, &["Stateright Explorer"]);
     server.get("/.status").assert_contains(200, &["Redlock", "no-lost-update"]);
-    server.get("/.states/0").assert_contains(200, &["Acquire(0)"]);
+    let words =
+        ["A asks every node for the lock", "client A: waits for the nodes", "node 0: counter 0, no key"];
+    server.get("/.states/0").assert_contains(200, &words);
+    server
+        .get("/.states/0/0")
+        .assert_contains(200, &["node 0 answers A's next request", "A's key, ticks left: 3"]);
     let port = server.address.rsplit(':').next().expect("a port");
     let second = crate::cli::explore(&["stateright", "--port", port]);
     assert_eq!(second.status.code(), Some(1));

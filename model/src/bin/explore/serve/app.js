@@ -73,34 +73,70 @@ function returnToChoices() {
   if (hadFocus) document.querySelector(".choices li > a")?.focus({ preventScroll: true });
 }
 
-// Shows the progress of the search under way.
+const POLL_TIME = 400;
+
+// Shows the progress of this page's search.
 async function look(progress) {
-  const answer = await fetch("/run/progress").catch(() => null);
+  const query = new URLSearchParams({ scenario: progress.dataset.scenario });
+  const answer = await fetch(`/run/progress?${query}`).catch(() => null);
   if (!answer) { progress.querySelector("[role=status]").textContent = "the server has stopped"; return; }
   const now = await answer.json();
-  if (!now.running) { showResult(progress); return; }
+  if (!now.running) { showResult(progress, `/run?${query}`); return; }
   for (const field of progress.querySelectorAll("[data-field]")) {
     const value = now[field.dataset.field];
     field.textContent = field.dataset.field === "seconds" ? value.toFixed(1) : String(value);
   }
-  setTimeout(() => look(progress), 400);
+  setTimeout(() => look(progress), POLL_TIME);
 }
 
 // Replaces only the progress, so that the form keeps what was typed during the search.
-async function showResult(progress) {
-  const text = await fetch("/run").then((response) => response.text());
-  progress.replaceWith(new DOMParser().parseFromString(text, "text/html").getElementById("progress"));
+async function showResult(progress, address) {
+  const text = await fetch(address).then((response) => response.text());
+  progress.replaceWith(new DOMParser().parseFromString(text, "text/html").getElementById("progress") ?? "");
   document.querySelector("form.question button").disabled = false;
+  // Another tab may have asked the question again.
+  followProgress();
+}
+
+function followProgress() {
+  const progress = document.querySelector("#progress[data-running=true]");
+  if (progress) setTimeout(() => look(progress), POLL_TIME);
+}
+
+// Removes the notice of another search when that has ended. Asking for this page's question does not keep it running.
+async function awaitOtherSearch(notice) {
+  const query = new URLSearchParams({ scenario: question.elements.scenario.value });
+  const now = await fetch(`/run/progress?${query}`).then((response) => response.json()).catch(() => ({}));
+  const name = now.running ? now.scenario : now.other_search;
+  if (!name) { notice.remove(); return; }
+  notice.querySelector("a").search = `scenario=${name}`;
+  setTimeout(() => awaitOtherSearch(notice), POLL_TIME);
+}
+
+// Marks the answer as that of another question while a setting differs from the one that the page came with.
+function compareWithAnswer() {
+  const isChanged = (field) => field.options ? !field.selectedOptions[0].defaultSelected : field.value !== field.defaultValue;
+  const notice = document.getElementById("form-changed");
+  if (notice) notice.hidden = ![...question.querySelectorAll(".fields :is(input, select)")].some(isChanged);
 }
 
 document.addEventListener("submit", (event) => {
   if (!event.target.closest("#progress")) return;
   event.preventDefault();
-  fetch(event.target.action, { method: "POST" });
+  fetch(event.target.action, { method: "POST", body: new URLSearchParams(new FormData(event.target)) });
 });
 
-const progress = document.querySelector("#progress[data-running=true]");
-if (progress) setTimeout(() => look(progress), 400);
+const question = document.querySelector("form.question");
+question?.addEventListener("input", compareWithAnswer);
+// Back can show the page as it was left, with the fields of the next question.
+addEventListener("pageshow", (event) => {
+  if (!event.persisted || !document.getElementById("progress")) return;
+  question.reset();
+  compareWithAnswer();
+});
+const otherSearch = document.getElementById("other-search");
+if (otherSearch) awaitOtherSearch(otherSearch);
+followProgress();
 addEventListener("load", playIfAsked);
 addEventListener("load", returnToChoices);
 awaitMarks();

@@ -36,7 +36,7 @@ use error::PageError;
 use graphs::{Graphs, Knowledge};
 pub(crate) use pages::tour::files as lesson_files;
 use paths::ShortestPaths;
-use run::Runs;
+use run::{Refusal, Runs};
 use selection::{Export, SelectedTrace};
 
 /// The state that all requests share.
@@ -54,6 +54,7 @@ impl AppState {
 }
 
 type QueryParameters = Query<HashMap<String, String>>;
+type FormResult = Result<Form<HashMap<String, String>>, FormRejection>;
 type PageResult = Result<Response, PageError>;
 
 /// The content security policy, which allows resources from this server only.
@@ -306,32 +307,44 @@ async fn compare(State(app): State<Arc<AppState>>, Query(query): QueryParameters
 }
 
 async fn run_page(State(app): State<Arc<AppState>>, Query(query): QueryParameters) -> PageResult {
-    let status = app.runs.status();
-    let name = query.get("scenario").map(String::as_str).or(status.scenario).unwrap_or(question::CUSTOM);
-    let shown = app.runs.status_of(name);
-    page(pages::run::page(&status, shown.as_ref(), &selection::scenario(name)?, None))
+    let chosen = selection::scenario(query.get("scenario").map_or(question::CUSTOM, String::as_str))?;
+    page(pages::run::page(&app.runs.status(Some(chosen.name)), &chosen, None))
 }
 
-async fn run_start(
-    State(app): State<Arc<AppState>>,
-    form: Result<Form<HashMap<String, String>>, FormRejection>,
-) -> PageResult {
+async fn run_start(State(app): State<Arc<AppState>>, form: FormResult) -> PageResult {
     let Form(form) = form?;
-    if let Err(error) = app.runs.start(&form) {
-        let base = form.get("scenario").and_then(|name| selection::scenario(name).ok());
-        let Some((base, reason)) = base.zip(error.bad_request_text()) else { return Err(error) };
-        let refused = pages::run::Refused { reason, form: &form };
-        let shown = page(pages::run::page(&app.runs.status(), None, &base, Some(&refused)));
-        return Ok((StatusCode::BAD_REQUEST, shown).into_response());
-    }
-    Ok(Redirect::to("/run").into_response())
+    let Some(name) = form.get("scenario") else {
+        return Err(PageError::new(StatusCode::BAD_REQUEST, "the parameter `scenario` is missing"));
+    };
+    let shown = selection::scenario(name)?;
+    let start = || {
+        let asked = selection::from_form(&shown, &form)?;
+        let address = selection::question_url(asked.name);
+        app.runs.start(asked, &form).map(|()| address)
+    };
+    let (status, reason) = match start() {
+        Ok(address) => return Ok(Redirect::to(&address).into_response()),
+        Err(Refusal::Busy) => (
+            StatusCode::CONFLICT,
+            "the explorer runs one search at a time, and another had not ended".to_owned(),
+        ),
+        Err(Refusal::Invalid(error)) => match error.bad_request_text() {
+            Some(reason) => (StatusCode::BAD_REQUEST, reason.to_owned()),
+            None => return Err(error),
+        },
+    };
+    let refused = pages::run::Refused { reason: &reason, form: &form };
+    let markup = pages::run::page(&app.runs.status(Some(shown.name)), &shown, Some(&refused));
+    Ok((status, page(markup)).into_response())
 }
 
-async fn run_progress(State(app): State<Arc<AppState>>) -> Response {
-    axum::Json(app.runs.status()).into_response()
+async fn run_progress(State(app): State<Arc<AppState>>, Query(query): QueryParameters) -> Response {
+    axum::Json(app.runs.status(query.get("scenario").map(String::as_str))).into_response()
 }
 
-async fn run_cancel(State(app): State<Arc<AppState>>) -> Redirect {
-    app.runs.cancel();
-    Redirect::to("/run")
+async fn run_cancel(State(app): State<Arc<AppState>>, form: FormResult) -> PageResult {
+    let Form(form) = form?;
+    let name = form.get("scenario").map(|name| selection::scenario(name)).transpose()?.map(|it| it.name);
+    app.runs.cancel(name);
+    Ok(Redirect::to(&selection::question_url(name.unwrap_or(question::CUSTOM))).into_response())
 }

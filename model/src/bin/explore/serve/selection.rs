@@ -75,7 +75,7 @@ impl SelectedTrace {
                     redfence_model::explorer::report::looked_for(property.as_str(), property.kind())
                 ),
             )
-            .with_suggestions(vec![(format!("search {name} again"), format!("/run?scenario={name}"))]));
+            .with_suggestions(vec![(format!("search {name} again"), question_url(name))]));
         };
         let selected = Self::new(scenario, run.path, PathSource::Shortest(property))?;
         Ok(Self { is_shortest: run.is_shortest, ..selected })
@@ -214,23 +214,35 @@ pub(super) fn scenario(name: &str) -> Result<Scenario, PageError> {
     })
 }
 
-/// The scenario with this name, changed by the form's fields that differ from it. An empty field changes nothing.
-pub(super) fn from_form(name: &str, form: &HashMap<String, String>) -> Result<Scenario, PageError> {
-    let base = scenario(name)?;
+/// The address of a scenario's form, and of its answer.
+pub(super) fn question_url(name: &str) -> String {
+    format!("/run?scenario={name}")
+}
+
+/// The scenario that a form asks for, if it was filled from `shown`. An empty field changes nothing.
+pub(super) fn from_form(shown: &Scenario, form: &HashMap<String, String>) -> Result<Scenario, PageError> {
+    let base = scenario(question::base_name(shown.name))?;
     let field = |setting: Setting| {
-        let labelled = || form.get(setting.label());
-        form.get(setting.name()).or_else(labelled).filter(|value| !value.is_empty())
+        let sent = form.get(setting.name()).or(form.get(setting.label())).filter(|value| !value.is_empty());
+        sent.cloned().or(setting.get(&shown.settings))
     };
-    let differs = |setting: Setting| {
-        field(setting).is_some_and(|value| setting.get(&base.settings).as_ref() != Some(value))
+    let differs = |setting: Setting, scenario: &Scenario| field(setting) != setting.get(&scenario.settings);
+    let becomes_classic =
+        differs(Setting::Protocol, shown) && field(Setting::Protocol).is_some_and(|it| it == "classic");
+    let change = |setting: Setting| {
+        if setting != Setting::Fence {
+            return field(setting).filter(|_| differs(setting, &base));
+        }
+        // As on the command line, classic Redlock brings its own fence, unless the user has chosen one.
+        if becomes_classic && !differs(setting, shown) {
+            return None;
+        }
+        // Another protocol has another default for the fence, so the form's own must be stated.
+        field(setting).filter(|_| differs(setting, &base) || differs(Setting::Protocol, &base))
     };
-    // Another protocol has another default for the fence, so the form's own must be stated.
-    let is_stated =
-        |setting: &Setting| differs(*setting) || (*setting == Setting::Fence && differs(Setting::Protocol));
-    let changes = Setting::all()
-        .filter(is_stated)
-        .filter_map(|setting| Some((setting.name(), field(setting)?.as_str())));
-    scenario(&question::with_changes(base.name, changes))
+    let changes: Vec<_> =
+        Setting::all().filter_map(|setting| Some((setting.name(), change(setting)?))).collect();
+    scenario(&question::with_changes(base.name, changes.iter().map(|(name, value)| (*name, value.as_str()))))
 }
 
 /// The property of this name.

@@ -2,25 +2,18 @@
 
 use maud::{Markup, html};
 use redfence_model::world::question::{self, Answer};
+use redfence_model::world::scenario::Verdict;
 
 use super::super::run::RunStatus;
-use super::super::selection::format_path;
-use super::prose;
+use super::super::selection::{format_path, question_url};
+use super::{legend, prose};
 use crate::json::CheckedScenario;
-use crate::question::{SMALLER_SEARCH, initial_counters, method};
+use crate::question::{PROOF_SCOPE, SMALLER_SEARCH, initial_counters, method, names_proof, proved};
 
 pub(super) fn section(status: &RunStatus) -> Markup {
     let name = status.scenario.unwrap_or_default();
-    let rows = [
-        ("states", "states", status.states.to_string()),
-        ("states_per_second", "per second", status.states_per_second.to_string()),
-        ("depth", "steps deep", status.depth.to_string()),
-        ("frontier", "states waiting", status.frontier.to_string()),
-        ("random_runs", "random runs", status.random_runs.to_string()),
-        ("seconds", "seconds", format!("{:.1}", status.seconds)),
-    ];
     html! {
-        section id="progress" data-running=(status.running) {
+        section id="progress" data-running=(status.running) data-scenario=(name) {
             h2 { (heading(name)) }
             p role="status" { @match (status.running, status.ended) {
                 (true, _) => "searching \u{2026}",
@@ -32,16 +25,72 @@ pub(super) fn section(status: &RunStatus) -> Markup {
                 (None, Some(outcome)) => (comparison(name, outcome)),
                 (None, None) => {}
             }
-            p class="numbers" { @for (field, unit, value) in rows { span { b data-field=(field) { (value) } " " (unit) } " " } }
+            (numbers(status))
+            (terms(status))
             @if status.running {
-                form method="post" action="/run/cancel" { button type="submit" { "Cancel" } }
+                form method="post" action="/run/cancel" {
+                    input type="hidden" name="scenario" value=(name);
+                    button type="submit" { "Cancel" }
+                }
             }
             ul class="links" {
                 li { a href=(format!("/path/{name}")) { "Browse its states, step by step" } }
-                li { a href=(format!("/run?scenario={name}")) { "A link to this question" } ", to share" }
+                li { a href=(question_url(name)) { "A link to this question" } ", to share" }
                 li { "The same on the command line: " code { (question::command(name)) } }
             }
         }
+    }
+}
+
+/// The size of the search. Its depth is shown only as progress, because it says nothing about a counterexample's length.
+fn numbers(status: &RunStatus) -> Markup {
+    let rows = [
+        (true, "states", "states", status.states.to_string()),
+        (status.running, "states_per_second", "per second", status.states_per_second.to_string()),
+        (status.running, "depth", "steps in the longest path so far", status.depth.to_string()),
+        (status.running, "frontier", "states waiting", status.frontier.to_string()),
+        (has_random_runs(status), "random_runs", "random runs", status.random_runs.to_string()),
+        (true, "seconds", "seconds", format!("{:.1}", status.seconds)),
+    ];
+    html! {
+        p class="numbers" { @for (is_shown, field, unit, value) in rows {
+            @if is_shown { span { b data-field=(field) { (value) } " " (unit) } " " }
+        } }
+    }
+}
+
+fn has_random_runs(status: &RunStatus) -> bool {
+    status.running || status.answer.is_some()
+}
+
+/// Explains the terms that the section uses.
+fn terms(status: &RunStatus) -> Markup {
+    let mut properties = status.outcome.iter().flat_map(|outcome| &outcome.properties);
+    let holds = properties.any(|property| property.found == Verdict::Holds.name());
+    let names_model = status.answer.as_ref().is_some_and(|answer| answer.outcome.states > 0);
+    let terms = [
+        (holds, "holds", legend::HOLDS),
+        (true, "state", legend::STATE),
+        (
+            status.running,
+            "states waiting",
+            "The states that the search has found, but whose next steps it has not tried yet.",
+        ),
+        (names_model, "whole model", "The model with every step. A counterexample is always a run of it."),
+        (
+            names_model,
+            "reduced model",
+            "The model without the states that cannot affect these properties. It is much smaller, and keeps every \
+             violation of them.",
+        ),
+        (
+            has_random_runs(status),
+            "random runs",
+            "Runs whose steps are chosen at random. They find many violations quickly, but cannot show that there is none.",
+        ),
+    ];
+    html! {
+        dl class="terms" { @for (is_used, term, meaning) in terms { @if is_used { dt { (term) } dd { (meaning) } } } }
     }
 }
 
@@ -61,6 +110,7 @@ fn verdicts(answer: &Answer) -> Markup {
                 th scope="row" { (finding.property) }
                 td {
                     span class=(format!("verdict {}", finding.verdict.name())) { (answer.describe(finding)) }
+                    @if let Some(clause) = proved(answer, finding) { " " span class="proved" { (clause) } }
                     @if let Some(path) = path {
                         " " a href=(format!("/path/{}?steps={}", entry.name, format_path(path))) { "see the steps" }
                         @if !answer.is_shortest(finding) { " (a shorter run may exist)" }
@@ -72,6 +122,7 @@ fn verdicts(answer: &Answer) -> Markup {
             }
         } }
         @for warning in &answer.warnings { p class="warning" { "Warning: " (prose(warning)) "." } }
+        @if names_proof(answer) { p { (prose(PROOF_SCOPE)) } }
         @if !answer.is_decided() { p { (SMALLER_SEARCH) } }
         p {
             (method(answer))

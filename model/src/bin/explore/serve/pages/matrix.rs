@@ -9,7 +9,8 @@ use redfence_model::explorer::report::group_thousands;
 use redfence_model::world::Property;
 use redfence_model::world::scenario::{self, Expect, Scenario, Size, Verdict};
 
-use super::served_page;
+use super::super::selection::question_url;
+use super::{legend, served_page};
 
 /// The safety invariants, each of which has its own column.
 const COLUMNS: [Property; 5] = Property::SAFETY;
@@ -40,9 +41,10 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
         &html! {
             h1 { "What Redlock can and cannot do" }
             p class="lead" {
-                "Each row is a scenario: the shipped state machine under the listed faults. Red cells open a "
-                "counterexample, step by step. New here? " a href="/" { "Begin with the tour" } "."
+                "Each row is a scenario: the shipped lock, or a deliberately wrong variant, under the listed faults. "
+                "Underlined verdicts open a run, step by step. New here? " a href="/" { "Begin with the tour" } "."
             }
+            (legend::of_scenarios(&all))
             nav class="parts" aria-label="Parts of this page" {
                 a href="#debate" { "The debate" }
                 @for (index, (title, _)) in SECTIONS.iter().enumerate() {
@@ -94,7 +96,7 @@ fn part(
             div class="wide" { table class="matrix" {
                 thead { tr {
                     th scope="col" { "scenario" }
-                    @for column in COLUMNS { th scope="col" { (column.name()) } }
+                    @for column in COLUMNS { th scope="col" title=(legend::meaning(column)) { (column.name()) } }
                     th scope="col" { "other properties" }
                     th scope="col" class="number" { "states" }
                 } }
@@ -124,17 +126,17 @@ fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
                 span class="shows" { (super::prose(scenario.shows)) }
             }
             @for column in COLUMNS {
-                td { @match expectation(column) {
-                    Some(expect) => (cell(scenario, expect, found)),
-                    None => span class="none" title="not asked" { "\u{b7}" },
-                } }
+                @match expectation(column) {
+                    Some(expect) => td data-label=(column.name()) { (cell(scenario, expect, found)) },
+                    None => td class="none" title="not checked" { "\u{b7}" },
+                }
             }
             td { @for expect in others {
-                span class="other" { (expect.property.name()) " " (cell(scenario, expect, found)) }
+                span class="other" title=(legend::meaning(expect.property)) { (expect.property.name()) " " (cell(scenario, expect, found)) }
             } }
-            td class="number" { @match scenario.states {
-                Some(states) => a href=(format!("/run?scenario={}", scenario.name)) { (group_thousands(states)) },
-                None => a href=(format!("/run?scenario={}", scenario.name)) { "search" },
+            td class="number" data-label=[scenario.states.map(|_| "states")] { @match scenario.states {
+                Some(states) => a href=(question_url(scenario.name)) { (group_thousands(states)) },
+                None => a href=(question_url(scenario.name)) { "search" },
             } }
         }
     }
@@ -144,7 +146,7 @@ fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
 fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup {
     let Expect { property, verdict, steps } = *expect;
     let text = match steps {
-        Some(steps) => format!("{} in {steps}", verdict.name()),
+        Some(steps) => format!("{} in {steps} steps", verdict.name()),
         None => verdict.name().to_owned(),
     };
     // A search that was cut short neither confirms nor contradicts the record.
@@ -190,8 +192,8 @@ fn debate() -> Markup {
                 tbody { @for statement in STATEMENTS {
                     tr {
                         th scope="row" { (statement.text) }
-                        td { (statement.source) }
-                        td { (statement.result) }
+                        td data-label="by" { (statement.source) }
+                        td data-label="verdict" { (statement.result) }
                         td {
                             @for name in statement.scenarios {
                                 (scenario_link(name, all)) " "

@@ -4,6 +4,7 @@ mod answer;
 pub(super) mod compare;
 pub(super) mod export;
 pub(super) mod file;
+mod legend;
 pub(super) mod matrix;
 pub(super) mod models;
 pub(super) mod run;

@@ -7,6 +7,7 @@ use redfence_model::world::question::{self, Setting, Values};
 use redfence_model::world::scenario::{self, Scenario, Size};
 
 use super::super::run::{RunStatus, STATE_LIMITS, TIME_LIMITS};
+use super::super::selection::question_url;
 use super::{answer, prose, served_page};
 
 /// A form that was not accepted, to be shown again as it was sent.
@@ -15,34 +16,58 @@ pub(in super::super) struct Refused<'a> {
     pub(in super::super) form: &'a HashMap<String, String>,
 }
 
-/// Renders the status of the latest search of `chosen`, or else of one that is running, and the form.
-pub(in super::super) fn page(
-    status: &RunStatus,
-    of_chosen: Option<&RunStatus>,
-    chosen: &Scenario,
-    refused: Option<&Refused<'_>>,
-) -> Markup {
-    let shown = of_chosen.or(status.running.then_some(status));
+/// Renders the form of `chosen`, below its latest search. A refused form asks another question, and has no answer.
+pub(in super::super) fn page(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Markup {
+    let has_answer = status.scenario.is_some() && refused.is_none();
+    let is_searching = has_answer && status.running;
+    let other_search = status.other_search.or(status.scenario.filter(|_| status.running && !has_answer));
+    let lock =
+        if chosen.is_shipped() { "the shipped lock" } else { "a deliberately wrong variant of the lock" };
     served_page(
         "Your question",
         "/run",
         &html! {
             h1 { "Ask the model your own question" }
             @if let Some(refused) = refused { p class="warning" role="alert" { "Not checked: " (prose(refused.reason)) "." } }
-            @if let Some(shown) = shown { (answer::section(shown)) }
-            @if status.running && shown.is_some_and(|shown| !shown.running) {
-                p { a href="/run" { "Another search" } " is running." }
+            @if let Some(other) = other_search {
+                p id="other-search" role="status" {
+                    a href=(question_url(other)) { "Another search" } " is running. Wait for its end, or cancel it there."
+                }
             }
-            @if status.running { noscript { meta http-equiv="refresh" content="2"; } }
+            @if has_answer {
+                (answer::section(status))
+                p id="form-changed" class="warning" hidden {
+                    "The form has changed, and the answer above does not apply to it. Press Check for its answer."
+                }
+            }
+            @if is_searching { noscript { meta http-equiv="refresh" content="2"; } }
             p class="lead" {
-                "stateright runs the shipped lock through every order of steps and faults within these bounds. It looks "
+                "stateright runs " (lock) " through every order of steps and faults within these bounds. It looks "
                 "for two holders at once, for tokens out of order, and for a lost update. Each further node, client or "
                 "fault makes the search many times larger."
             }
+            (base_scenario(chosen))
             (form(status, chosen, refused))
             (starting_points(question::base_name(chosen.name)))
         },
     )
+}
+
+/// The recorded scenario from which the question starts, and those of its settings that have no field.
+fn base_scenario(chosen: &Scenario) -> Markup {
+    let Ok(base) = scenario::find(question::base_name(chosen.name)) else { return html! {} };
+    let hidden = question::hidden_settings(&chosen.settings);
+    html! {
+        section id="base" class="warning" {
+            p {
+                "This question starts from the recorded scenario "
+                a href=(format!("/scenarios#{}", base.name)) { (base.name) } " (" (prose(base.shows)) "). "
+                @if hidden.is_empty() { "The form shows all its settings." } @else { "These settings apply too, and have no field:" }
+            }
+            @if !hidden.is_empty() { dl { @for (name, value) in &hidden { dt { (name) } dd { (value) } } } }
+            p { a href="/run" { "Start from redfence as it ships instead" } }
+        }
+    }
 }
 
 fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Markup {
@@ -57,8 +82,9 @@ fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) ->
         sent.cloned().unwrap_or(last.to_string())
     };
     html! {
-        form method="post" action="/run" class="question" {
-            input type="hidden" name="scenario" value=(question::base_name(chosen.name));
+        // After Back, a browser would otherwise restore the fields of the next question below this one's answer.
+        form method="post" action="/run" class="question" autocomplete="off" {
+            input type="hidden" name="scenario" value=(chosen.name);
             h2 { "The lock and the store" }
             (fields(&lock, chosen, refused))
             h2 { "How often each fault may happen" }
@@ -72,11 +98,14 @@ fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) ->
                 (fields(&others, chosen, refused))
             }
             p class="run" {
-                button type="submit" class="primary" disabled[status.running] { "Check" }
-                label { "stop after about " input type="number" name="states" min="1" max=(STATE_LIMITS.1) value=(limit("states", status.most_states)); " states" }
-                label { "or " input type="number" name="seconds" min="1" max=(TIME_LIMITS.1) value=(limit("seconds", status.most_seconds)); " seconds" }
+                button type="submit" class="primary" disabled[status.running && refused.is_none()] { "Check" }
+                label { "stop after about " input type="number" name="states" min="1" max=(STATE_LIMITS.1) value=(limit("states", status.most_states)) required; " states" }
+                label { "or " input type="number" name="seconds" min="1" max=(TIME_LIMITS.1) value=(limit("seconds", status.most_seconds)) required; " seconds" }
             }
-            p class="keys" { "One search runs at a time. It also ends 30 seconds after this page is closed." }
+            p class="keys" {
+                "If the search of a question is cut short, random runs take the remaining time. One search runs at a time, "
+                "and it ends 30 seconds after its page is closed."
+            }
         }
     }
 }
@@ -92,9 +121,9 @@ fn fields(settings: &[Setting], chosen: &Scenario, refused: Option<&Refused<'_>>
                     Values::Numbers(min, max) => {
                         // A recorded scenario can exceed what a question may choose.
                         @let max = value.parse().map_or(max, |recorded| max.max(recorded));
-                        input type="number" name=(setting.name()) min=(min) max=(max) value=(value);
+                        input type="number" name=(setting.name()) min=(min) max=(max) value=(value) required;
                     }
-                    Values::OfEachNode(_) => { input type="text" name=(setting.name()) size="9" value=(value); }
+                    Values::OfEachNode(_) => { input type="text" name=(setting.name()) size="9" value=(value) required; }
                     Values::Words(words) => select name=(setting.name()) {
                         @for word in words { option selected[word == value] { (word) } }
                     },
@@ -109,7 +138,7 @@ fn starting_points(current: &str) -> Markup {
     html! {
         h2 { "Search a scenario" }
         p { "Fill the form from a recorded scenario. If you change nothing, the result is compared with its record." }
-        form method="get" action="/run" class="run" {
+        form method="get" action="/run" class="run" autocomplete="off" {
             select name="scenario" aria-label="Scenario" {
                 option value=(question::CUSTOM) { (question::CUSTOM) " (redfence as it ships)" }
                 @for scenario in scenario::everything() {
