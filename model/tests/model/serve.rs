@@ -69,6 +69,32 @@ fn the_table_of_scenarios_explains_its_verdicts_and_every_property() {
 }
 
 #[test]
+fn the_heading_of_a_trace_says_whether_it_violates_its_property() {
+    let server = Server::start();
+    for (path, heading) in [
+        ("/trace/s3-empty-restart/mutual-exclusion", "trace that violates <code>mutual-exclusion"),
+        ("/trace/fact7-classic/all-win", "trace that shows <code>all-win"),
+        ("/models/store-repeated-token/no-lost-update", "trace that violates <code>no-lost-update"),
+    ] {
+        server.get_after_search(path).assert_contains(200, &[heading]);
+    }
+}
+
+#[test]
+fn the_browser_of_states_says_that_it_has_one_node() {
+    Server::start()
+        .get("/path/s10-pause-one-node")
+        .assert_contains(200, &["1 node, 2 clients", "only one node"]);
+}
+
+#[test]
+fn a_lesson_says_when_its_runs_differ_in_length() {
+    let server = Server::start();
+    server.get("/tour/clock-jump").assert_contains(200, &["the failure takes 15 steps and the repair 19"]);
+    assert!(!server.get("/tour/partition").body.contains("react differently"));
+}
+
+#[test]
 fn the_front_page_is_the_first_lesson_unless_it_has_a_query() {
     let server = Server::start();
     let front = server.get("/");

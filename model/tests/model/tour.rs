@@ -80,6 +80,19 @@ fn the_first_lesson_is_kleppmanns_schedule_with_one_holder_at_a_time() {
 }
 
 #[test]
+fn the_first_lesson_ends_with_both_increments_only_in_its_repair() {
+    let stale_writes =
+        runs("pause").map(|run| run.trace.steps.iter().position(|it| it.sentence.contains("A's write")));
+    assert_eq!(stale_writes[0], stale_writes[1], "the sides are in step until the resource decides");
+    for (Run { trace, .. }, value) in runs("pause").iter().zip(["1", "2"]) {
+        assert_eq!(stored_value(trace, trace.steps.len()), value, "{}", trace.scenario);
+        let accepted = trace.steps.iter().filter(|step| step.sentence.contains("is accepted"));
+        assert_eq!(accepted.count(), 2, "{}", trace.scenario);
+        assert!(trace.steps.iter().all(|step| !step.sentence.contains("A sees")), "A ignores no check");
+    }
+}
+
+#[test]
 fn a_schedule_that_is_not_possible_names_its_step() {
     use redfence_model::explorer::trace::{Error, perform};
     use redfence_model::world::{Action, Move};

@@ -223,6 +223,12 @@ fn a_lease_expires_during_a_pause_and_its_client_sees_that_later() {
     let path = [1, 1, 1, 1, 1, 2, 2, 2, 0, 2, 0, 0, 0, 0, 0, 1];
     assert_eq!(last_sentence("s10-pause-one-node", &path[..8]), "one tick passes; B's lease expires");
     let sentence = last_sentence("s10-pause-one-node", &path);
+    assert!(
+        sentence.contains("B's lease has expired, but its write is already past the last check"),
+        "{sentence}"
+    );
+    // Here B pauses before that check.
+    let sentence = last_sentence("s10-pause-one-node", &[1, 1, 1, 1, 2, 2, 2, 1]);
     assert!(sentence.contains("B sees that its lease has expired"), "{sentence}");
 }
 

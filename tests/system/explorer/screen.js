@@ -62,6 +62,18 @@ function walkProblems(last) {
   }).flat();
 }
 
+// At a lesson's last step, both stored values and both outcomes are on the screen.
+function endingProblems() {
+  const parts = [...document.querySelectorAll(".frame.at :is(.value, .outcome)")];
+  return parts.length === 4 && parts.every((it) => isSeen(it, it.closest(".frame"))) ? [] : ["an ending is not in view"];
+}
+
+// No diagram needs to be scrolled sideways, which would hide its time labels.
+function widthProblems() {
+  const isWide = (it) => it.scrollWidth > it.clientWidth;
+  return [...document.querySelectorAll(".scroller")].some(isWide) ? ["a diagram is cut off"] : [];
+}
+
 // Whether the failure is beside or above the repair, and the conclusion follows both.
 function orderProblems(isStacked) {
   const [failure, repair] = [...document.querySelectorAll(".pane")].map((pane) => pane.getBoundingClientRect());

@@ -35,6 +35,34 @@ def test_served_lessons_keep_the_step_on_the_screen(page, origin):
     assert_step_visible(page, 9)
 
 
+@pytest.mark.parametrize("size", [(1280, 720), (390, 844), (375, 667)], ids=str)
+def test_the_sides_of_the_first_lesson_visibly_end_differently(page, origin, size):
+    page.set_viewport_size({"width": size[0], "height": size[1]})
+    page.goto(origin)
+    page.click("button[name=last]")
+    assert page.locator(".frame.at .value").all_inner_texts() == ["Stored value 1", "Stored value 2"]
+    assert_no_problems(page, "endingProblems()")
+    failure, repair = page.locator(".frame.at .outcome").all_inner_texts()
+    assert "is lost" in failure
+    assert "rejected" in repair
+
+
+def test_a_repair_does_not_end_in_red_for_a_property_that_it_does_not_claim(page, origin):
+    page.goto(f"{origin}/tour/clock-jump")
+    page.click("button[name=last]")
+    assert page.locator(".pane + .pane .frame.at .violated").count() == 0
+    assert "mutual-exclusion is not repaired" in page.inner_text(".pane + .pane .frame.at")
+
+
+def test_every_lesson_fits_a_width_of_1280_pixels(page, origin):
+    page.set_viewport_size({"width": 1280, "height": 720})
+    page.goto(f"{origin}/tour")
+    for address in page.eval_on_selector_all(".lesson li a", "all => all.map((it) => it.href)"):
+        page.goto(address)
+        assert_step_visible(page, 0)
+        assert_no_problems(page, "widthProblems()")
+
+
 @pytest.mark.long
 def test_lesson_files_keep_the_step_on_the_screen(browser, page, tmp_path):
     subprocess.run([built("explore"), "lessons", tmp_path], check=True)
@@ -44,15 +72,15 @@ def test_lesson_files_keep_the_step_on_the_screen(browser, page, tmp_path):
 
     # Play ends at the last step, and then starts over.
     page.emulate_media(reduced_motion="reduce")
-    page.goto(f"{folder}/pause.html#step-20")
-    assert_step_visible(page, 20)
+    page.goto(f"{folder}/pause.html#step-33")
+    assert_step_visible(page, 33)
     page.click("button[name=play]")
     assert page.evaluate("getComputedStyle(document.querySelector('.scroller')).scrollBehavior") == "auto"
-    assert_step_visible(page, 23)
+    assert_step_visible(page, 36)
     assert page.inner_text("button[name=play]") == "Play"
     assert page.inner_text(".frame.at .value") == "Stored value 1"
     page.keyboard.press("p")
-    wait_for(page, "document.querySelector('.slider').value < 23")
+    wait_for(page, "document.querySelector('.slider').value < 36")
     assert page.inner_text("button[name=play]") == "Pause"
     page.keyboard.press("Home")
     assert_step_visible(page, 0)
@@ -61,7 +89,7 @@ def test_lesson_files_keep_the_step_on_the_screen(browser, page, tmp_path):
 
     phone = {"width": 390, "height": 844}
     page.set_viewport_size(phone)
-    for name, last in [("late-deletion", 57), ("clock-jump", 19), ("pause", 23)]:
+    for name, last in [("late-deletion", 57), ("clock-jump", 19), ("pause", 36)]:
         page.goto(f"{folder}/{name}.html")
         assert_no_problems(page, "orderProblems(true)")
         assert_no_problems(page, f"walkProblems({last})")

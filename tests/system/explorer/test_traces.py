@@ -92,24 +92,13 @@ def test_a_search_can_be_cancelled_and_the_tour_opened(page, origin):
 
     page.goto(f"{origin}/tour")
     page.click(".lesson li a")
-    assert_step_visible(page, 0, of=23)
+    assert_step_visible(page, 0, of=36)
     assert "B's is lost" in page.inner_text(".sides .violated")
     screenshot(page, "tour")
 
 
 def wait_for_state(page, step):
     wait_for(page, f"document.querySelector('#state h2')?.innerText.endsWith('step {step}')")
-
-
-def test_the_form_keeps_what_is_typed_during_a_search(page, origin):
-    page.goto(f"{origin}/run?scenario=j2-two-joiners")
-    page.click("form.question button")
-    wait_for(page, "document.querySelector('#progress[data-running=true]')")
-    page.fill("input[name=seconds]", "77")
-    page.click("#progress button")
-    wait_for(page, "document.querySelector('#progress')?.innerText.includes('ended early: cancelled')")
-    assert page.input_value("input[name=seconds]") == "77"
-    assert page.is_enabled("form.question button")
 
 
 def test_the_controls_stay_under_the_finger_on_a_phone(page, origin):
@@ -134,3 +123,11 @@ def test_the_arrow_keys_step_after_a_click_in_a_wide_diagram(page, origin):
     before = int(page.input_value(".slider"))
     page.keyboard.press("ArrowRight")
     assert_step_visible(page, before + 1)
+
+
+def test_on_a_phone_the_scenarios_show_their_verdicts_without_scrolling_sideways(page, origin):
+    page.set_viewport_size({"width": 390, "height": 844})
+    for path in ["scenarios", "models"]:
+        page.goto(f"{origin}/{path}")
+        edges = page.eval_on_selector_all("td .verdict", "all => all.map((it) => it.getBoundingClientRect().right)")
+        assert 0 < min(edges) <= max(edges) <= 390, path

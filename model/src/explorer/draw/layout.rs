@@ -12,6 +12,10 @@ const LINE_CHARS: usize = 50;
 const BOLD_LINE_CHARS: usize = 44;
 const CLIENT_LANE_WIDTH: i32 = 84;
 const NODE_LANE_WIDTH: i32 = 92;
+/// Two diagrams with more lanes than this fit side by side in 1280 pixels only with the narrow widths.
+const MAX_WIDE_LANES: usize = 6;
+const NARROW_CLIENT_LANE_WIDTH: i32 = 72;
+const NARROW_NODE_LANE_WIDTH: i32 = 88;
 const HEADER_HEIGHT: i32 = 92;
 /// The part of `HEADER_HEIGHT` that holds the lane headings.
 pub(super) const LANE_HEADING_HEIGHT: i32 = 38;
@@ -35,7 +39,7 @@ pub(super) struct Span {
 pub(super) struct ValiditySpan {
     pub(super) client: usize,
     pub(super) span: Span,
-    /// The nodes that have had a key of this client by the start of the lease.
+    /// The nodes that have had a key of this client by the start of the lease, other than a past attempt's.
     pub(super) nodes: Vec<usize>,
     /// The validity that remains at the end of the trace.
     pub(super) left: Option<u64>,
@@ -45,6 +49,8 @@ pub(super) struct ValiditySpan {
 pub(super) struct KeySpan {
     pub(super) node: usize,
     pub(super) client: usize,
+    /// The attempt that has set the key.
+    attempt: u64,
     pub(super) span: Span,
     pub(super) left: Option<u64>,
 }
@@ -80,12 +86,15 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) fn new(trace: &Trace, Options { bare, title, .. }: Options<'_>) -> Self {
         let left = if bare { STEP_NUMBER_WIDTH } else { SENTENCE_WIDTH };
+        let is_narrow = bare && trace.lanes.len() > MAX_WIDE_LANES;
+        let node_width = if is_narrow { NARROW_NODE_LANE_WIDTH } else { NODE_LANE_WIDTH };
+        let client_width = if is_narrow { NARROW_CLIENT_LANE_WIDTH } else { CLIENT_LANE_WIDTH };
         let mut x = left;
         let lanes: Vec<(String, i32)> = trace
             .lanes
             .iter()
             .map(|lane| {
-                let width = if lane.kind == LaneKind::Node { NODE_LANE_WIDTH } else { CLIENT_LANE_WIDTH };
+                let width = if lane.kind == LaneKind::Node { node_width } else { client_width };
                 x += width;
                 (lane.id.clone(), x - width / 2)
             })
@@ -207,7 +216,7 @@ impl Layout {
                 let node_state = moment.nodes.iter().find(|node_state| node_state.lane == *lane)?;
                 node_state.key.as_ref().map(|key| (key.client.clone(), key.attempt))
             };
-            for ((owner, _), span) in spans(trace, key) {
+            for ((owner, attempt), span) in spans(trace, key) {
                 let Some(client) = self.clients.iter().position(|client| *client == owner) else { continue };
                 let last = trace.moment(trace.steps.len());
                 let node_state = last.nodes.iter().find(|node_state| node_state.lane == *lane);
@@ -215,7 +224,7 @@ impl Layout {
                     .and_then(|node_state| node_state.key.as_ref()?.left)
                     .filter(|_| span.to.is_none());
                 let left = left.map(|left| display_time(trace, left));
-                keys.push(KeySpan { node, client, span, left });
+                keys.push(KeySpan { node, client, attempt, span, left });
             }
         }
         keys
@@ -226,8 +235,11 @@ impl Layout {
         for (client, lane) in self.clients.iter().enumerate() {
             let of = |moment: &Moment| moment.clients.iter().find(|client| client.lane == *lane).cloned();
             let attempt = |moment: &Moment| of(moment).filter(|client| client.in_validity).map(|c| c.attempt);
-            for (_, span) in spans(trace, attempt) {
-                let before = |key: &&KeySpan| key.client == client && key.span.from <= span.from;
+            for (attempt, span) in spans(trace, attempt) {
+                let is_past =
+                    |key: &KeySpan| key.attempt < attempt && key.span.to.is_some_and(|to| to <= span.from);
+                let before =
+                    |key: &&KeySpan| key.client == client && key.span.from <= span.from && !is_past(key);
                 let mut nodes: Vec<usize> = self.keys.iter().filter(before).map(|key| key.node).collect();
                 nodes.dedup();
                 let last = of(trace.moment(trace.steps.len()));

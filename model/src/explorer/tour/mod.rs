@@ -1,4 +1,4 @@
-//! The tour: each lesson runs one pinned schedule through a design that fails and through its repair.
+//! The tour: each lesson has a pinned schedule for a design that fails, and one for its repair.
 //!
 //! Nothing is searched. A [`Scene`] is a few steps with a caption, and with the facts that the caption
 //! states, which `tests/model/tour.rs` checks against the trace.
@@ -25,7 +25,7 @@ pub const INTRODUCTION: [&str; 3] = [
      called a lease. The client considers it valid for the TTL, minus the time that it took to acquire and a \
      margin for clock drift. The lock protects a resource, such as a database. Here the resource stores one \
      value, and clients read it, add 1 and write it back.",
-    "Each lesson runs one schedule twice: through a design that fails, and through its repair. The runs are \
+    "Each lesson exposes a design that fails, and its repair, to the same events. The runs are \
      executions of redfence's protocol code in a model, where time passes in ticks. Each lesson also names \
      a search, in which a model checker tries every schedule of the repair within small bounds.",
     "In short: a lease cannot protect data by itself. Each holder needs a fencing token, a number larger than \
@@ -99,6 +99,16 @@ impl Run {
         ];
         all.into_iter().filter_map(|(matters, column)| matters.then_some(column)).collect()
     }
+}
+
+/// Explains why a step of one run does not correspond to the other's step of that number, if so.
+pub fn different_lengths(runs: &[Run; 2]) -> Option<String> {
+    let [failure, repair] = runs.each_ref().map(|run| run.trace.steps.len());
+    (failure != repair).then(|| {
+        format!(
+            "The designs react differently, so the failure takes {failure} steps and the repair {repair}."
+        )
+    })
 }
 
 /// Explains the columns of a lesson's tables.

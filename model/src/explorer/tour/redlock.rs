@@ -3,7 +3,8 @@
 use super::lesson::Claim::{Counters, Epochs, Holders, Keys, Lives, Mark, Paused, Step, Token, Value};
 use super::lesson::{A, A_BEGINS, ALL_NODES, B, B_BEGINS, Lesson, Scene, Side, TICK};
 use crate::world::Action::{
-    Arrive, Begin, Check, Execute, Expire, Isolate, Jump, Pause, Read, Resume, Wipe, Write, WriteIsolated,
+    Arrive, Begin, Check, Execute, Expire, Isolate, Jump, Pause, Read, Release, Resume, Wipe, Write,
+    WriteIsolated,
 };
 use crate::world::Move::{Do, Serve};
 use crate::world::Property::{MutualExclusion, NoLostUpdate, TokenOrder};
@@ -23,23 +24,33 @@ const KEYS_EXPIRE: Scene = Scene(
     &[Step("key expires at node 0"), Keys("---"), Holders(""), Paused(A)],
 );
 
+const A_RESUMES: Scene = Scene(
+    "A resumes between its check and its write. One more check would not help: the pause could follow that one too.",
+    &[Do(Resume(A))],
+    &[Step("its write is already past the last check"), Holders("B"), Value(1)],
+);
+
 const PAUSE: Lesson = Lesson {
     name: "pause",
     title: "A pause loses an update",
-    setting: "This is Martin Kleppmann's example. No node fails, and every clock is exact. Clients A and B \
-              each add 1 to a value in a shared resource, and A stalls, as it might in garbage collection. \
-              In the repair, each holder receives a fencing token with the lock: a number that is larger \
-              than that of every earlier holder. A receives token 1, and B token 2. They send it with each \
-              read and write. The resource records the largest token that it has seen, and rejects smaller ones.",
+    setting: "In Martin Kleppmann's example, clients A and B each add 1 to a stored value, so it should end at 2. Nodes \
+              and clocks work, but A stalls, as it might in garbage collection. In the repair, each holder receives a \
+              fencing token, a number larger than that of every earlier holder, and sends it with each read and write. \
+              The resource rejects a token below the largest that it has seen.",
     property: NoLostUpdate,
+    // Node 2 takes no part. Only the repair would take a step for its reply, and the sides would not stay in step.
     opening: &[
-        Scene("A acquires the lock.", &[A_BEGINS, Serve(A, ALL_NODES)], &[Holders("A"), Keys("AAA")]),
+        Scene(
+            "A acquires the lock on two of the three nodes.",
+            &[A_BEGINS, Serve(A, &[0, 1])],
+            &[Holders("A"), Keys("AA-")],
+        ),
         A_READS_AND_PAUSES,
         KEYS_EXPIRE,
         Scene(
             "B acquires the lock.",
-            &[B_BEGINS, Serve(B, ALL_NODES)],
-            &[Holders("B"), Keys("BBB"), Paused(A)],
+            &[B_BEGINS, Serve(B, &[0, 1])],
+            &[Holders("B"), Keys("BB-"), Paused(A)],
         ),
     ],
     sides: [
@@ -52,33 +63,52 @@ const PAUSE: Lesson = Lesson {
                     &[Do(Read(B)), Do(Check(B)), Do(Write(B))],
                     &[Step("B reads the guarded value: 0"), Step("B's write of 1 is accepted"), Paused(A)],
                 ),
+                A_RESUMES,
                 Scene(
-                    "A resumes and writes 1, which is accepted. Two increments have produced 1: B's is lost.",
-                    &[Do(Resume(A)), Do(Write(A))],
+                    "A overwrites B's 1 with its own. Both are told that they have succeeded, but two increments have \
+                     produced 1: B's is lost, and nobody knows.",
+                    &[Do(Write(A))],
                     &[Step("A's write of 1 is accepted"), Step("AN UPDATE IS LOST"), Value(1)],
                 ),
             ],
         },
         Side {
             title: "With fencing tokens",
-            scenario: "s10-pause-after-check-repaired",
+            scenario: "fact11-two-attempts",
             ending: &[
                 Scene(
                     "B reads 0 and writes 1, with token 2.",
                     &[Do(Read(B)), Do(Check(B)), Do(Write(B))],
                     &[Step("B reads the guarded value: 0"), Step("B's write of 1 is accepted"), Token(B, 2)],
                 ),
+                A_RESUMES,
                 Scene(
-                    "A resumes and writes with token 1. The resource has seen token 2, and rejects the write.",
-                    &[Do(Resume(A)), Do(Write(A))],
+                    "A writes with token 1. The resource has seen token 2, and rejects the write, so A knows that it must retry.",
+                    &[Do(Write(A))],
                     &[Step("rejects A's write of 1: token 1"), Mark(2), Value(1)],
+                ),
+                Scene(
+                    "B releases the lock, and A acquires it again, with token 3.",
+                    &[
+                        Do(Release(B)),
+                        Serve(B, &[0, 1]),
+                        Do(Begin { client: A, hint: 2, slow: 0 }),
+                        Serve(A, &[0, 1]),
+                    ],
+                    &[Holders("A"), Token(A, 3)],
+                ),
+                Scene(
+                    "The resource has rejected A's stale write, so A has retried. It reads 1 and writes 2: two increments \
+                     have produced 2.",
+                    &[Do(Read(A)), Do(Check(A)), Do(Write(A))],
+                    &[Step("A reads the guarded value: 1"), Step("A's write of 2 is accepted"), Value(2)],
                 ),
             ],
         },
     ],
     conclusion: "The lock worked: there were never two holders. No check in the client helps, because the \
-                 pause can come after the last one. Only the resource can reject a stale write. A then \
-                 knows that its increment was not applied, and can acquire the lock again and retry.",
+                 pause can come after the last one. Only the resource can reject a stale write, which turns a \
+                 silent loss into an error that the client can handle.",
 };
 
 const WRITES_ONLY: Lesson = Lesson {
@@ -242,7 +272,8 @@ const CLOCK_JUMP: Lesson = Lesson {
             title: "With fencing tokens",
             scenario: "s1-clock-jump-fenced",
             ending: &[Scene(
-                "A writes with token 1, within its lease. The resource has seen token 2, and rejects the write.",
+                "The resource has seen token 2, and rejects A's write with token 1. There are still two holders, but no \
+                 increment is lost.",
                 &[Do(Write(A))],
                 &[Step("rejects A's write of 1: token 1"), Holders("AB"), Mark(2)],
             )],

@@ -41,7 +41,7 @@ fn standalone_html(selected: &SelectedTrace) -> String {
     let body = html! {
         div class="stage" {
             h1 class="small" { (title) }
-            (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], None))
+            (stepper(&[Pane::single(trace)], None))
         }
         p class="keys" { (stepper::keys()) }
         (super::trace::assumptions(trace, None))

@@ -37,7 +37,7 @@ pub(in super::super) fn page(
     let body = html! {
         h1 class="small" { (trace.scenario) ": " (trace.shows) " " small { (file.name) } }
         div class="story" {
-            (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], Some(StepLinks { at, link: &link })))
+            (stepper(&[Pane::single(trace)], Some(StepLinks { at, link: &link })))
             div class="panel" {
                 (differences(trace, at))
                 (assumptions(trace, None))

@@ -59,7 +59,7 @@ fn row(entry: &Entry) -> Markup {
                     span class=(class) { (verdict.name()) }
                 } }
             } }
-            td class="number" { @if let Some(states) = entry.states { (report::group_thousands(states)) } }
+            td class="number" data-label=[entry.states.map(|_| "states")] { @if let Some(states) = entry.states { (report::group_thousands(states)) } }
         }
     }
 }
@@ -86,7 +86,7 @@ pub(in super::super) fn trace(
     let trace =
         entry.record(&path.ok_or_else(|| missing(format!("{name}: no state {goal}: there is no trace")))?)?;
     let body = html! {
-        h1 class="small" { (name) ": shortest trace to " em { (expect.property) } }
+        h1 class="small" { (name) ": shortest trace that " (prose(&goal)) }
         p class="lead" { (entry.model.about) " Here, " (entry.shows) "." }
         @if let Some(meaning) = registry::meaning(expect.property) {
             p class="lead" { "The invariant " code { (expect.property) } " requires that " (meaning) "." }

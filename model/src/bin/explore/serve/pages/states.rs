@@ -109,7 +109,8 @@ impl<'a> Position<'a> {
             ),
         };
         Ok(html! {
-            p { "A and B each add 1 to a value under the lock, and one of them may pause. Each asks for the lock "
+            p { "The lock has only one node here, instead of the lessons' three, so that every state can be searched. "
+                "A and B each add 1 to a value under the lock, and one of them may pause. Each asks for the lock "
                 "only once, and fails if it is taken, or if no reply arrives before the lease would expire. " (text) }
             p { a class="button" href=(format!("/path/{}?steps={steps}", other.name)) { (link) } }
             p class="keys" {
@@ -175,7 +176,7 @@ impl<'a> Position<'a> {
                     @if !self.holding.is_empty() {
                         "A complete search found no violation of " (self.holding.join(", ")) ". "
                     }
-                    a href=(format!("/run?scenario={name}")) { "Check this question" }
+                    a href=(selection::question_url(name)) { "Check this question" }
                 }
             }
         }

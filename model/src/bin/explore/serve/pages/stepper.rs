@@ -13,6 +13,15 @@ pub(super) struct Pane<'a> {
     pub(super) heading: Option<Markup>,
     /// For each step from 0, what to show beside the stored value. May be empty.
     pub(super) notes: Vec<Markup>,
+    /// The trace shows a repair, so a property that it violates is one that the repair does not claim.
+    pub(super) is_repair: bool,
+}
+
+impl<'a> Pane<'a> {
+    /// The only pane of a stepper, without notes.
+    pub(super) fn single(trace: &'a Trace) -> Self {
+        Self { trace, heading: None, notes: Vec::new(), is_repair: false }
+    }
 }
 
 /// The step that a page's address selects, and the address of each step.
@@ -63,7 +72,7 @@ pub(super) fn value_badge(trace: &Trace, at: usize) -> Markup {
     html! { span class="fact value" { "Stored value " b { (stored_value(trace, at)) } } " " }
 }
 
-fn pane(Pane { trace, heading, notes }: &Pane<'_>, at: usize, options: Options<'_>) -> Markup {
+fn pane(Pane { trace, heading, notes, is_repair }: &Pane<'_>, at: usize, options: Options<'_>) -> Markup {
     let has_value = writes_value(trace);
     html! {
         section class="pane" {
@@ -80,7 +89,11 @@ fn pane(Pane { trace, heading, notes }: &Pane<'_>, at: usize, options: Options<'
                         p class="standing" {
                             @if has_value { (value_badge(trace, number)) }
                             @for name in &moment.violated {
-                                span class="verdict violated" { "\u{2717} " (name) " violated" } " "
+                                @if *is_repair {
+                                    span class="verdict unknown" { (name) " is not repaired" } " "
+                                } @else {
+                                    span class="verdict violated" { "\u{2717} " (name) " violated" } " "
+                                }
                             }
                             @if let Some(note) = notes.get(number) { (note) }
                         }

@@ -92,6 +92,7 @@ fn article(number: usize, lesson: &Lesson, destination: Destination) -> Result<M
                 header { h1 { (number) ". " (lesson.title) } (pager(number, destination)) }
                 p class="setting" {
                     (prose(lesson.setting))
+                    @if let Some(sentence) = tour::different_lengths(&runs) { " " (sentence) }
                     @if number == 1 { " " a href="#lessons" { "New to Redlock?" } }
                     @if number == 1 && destination == Destination::Server {
                         " " a href="/states" { b { "Choose the steps yourself" } }
@@ -155,12 +156,16 @@ fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, destinati
                 span class="fact" { (heading) " " b { (cell(trace, at)) } } " "
             }
             @match run.scenes.iter().find(|(_, steps)| steps.contains(&at)) {
+                Some((Scene(caption, ..), _)) if at == trace.steps.len() => {
+                    span class=(if holds { "outcome is-good" } else { "outcome is-bad" }) { b { "Result:" } " " (caption) }
+                }
                 Some((Scene(caption, ..), steps)) => span class="caption" { (tour::numbers(steps)) ": " (caption) },
                 None => span class="caption" { "Press Play, or step with the arrow keys." },
             }
         }
     };
-    Pane { trace, heading: Some(heading), notes: (0..=trace.steps.len()).map(note).collect() }
+    let notes = (0..=trace.steps.len()).map(note).collect();
+    Pane { trace, heading: Some(heading), notes, is_repair: holds }
 }
 
 fn table(side: &Side, run: &Run) -> Markup {

@@ -2,17 +2,17 @@
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use redfence_model::explorer::tour;
 use redfence_model::explorer::trace::{Change, Choice, Trace, choices};
+use redfence_model::explorer::{report, tour};
 use redfence_model::world::{Hint, Kind, Property, Settings, question, scenario};
 
 use super::super::error::PageError;
 use super::super::graphs::Knowledge;
-use super::super::selection::{PathSource, SelectedTrace};
+use super::super::selection::{PathSource, SelectedTrace, question_url};
 use super::matrix::repaired_scenario;
-use super::served_page;
 use super::states::Position;
 use super::stepper::{self, Pane, StepLinks, stepper};
+use super::{prose, served_page};
 
 /// Renders the trace at step `at`, by default the last. A fork also shows the trace that it came from.
 pub(in super::super) fn page(
@@ -37,7 +37,7 @@ pub(in super::super) fn page(
     let trace = &selected.trace;
     let link = |step: usize| selected.url_at(step);
     let pane =
-        Pane { trace, heading: None, notes: (0..=last).map(|at| property_badges(selected, at)).collect() };
+        Pane { notes: (0..=last).map(|at| property_badges(selected, at)).collect(), ..Pane::single(trace) };
     let title = format!("{} step {at}", subject(&selected.scenario));
     Ok(served_page(
         &title,
@@ -73,20 +73,28 @@ fn heading(selected: &SelectedTrace) -> Markup {
     html! {
         @match selected.source {
             PathSource::Shortest(property) => {
-                (subject(&selected.scenario).trim_end_matches('?')) (if selected.is_shortest { ": shortest trace to " } else { ": a trace to " }) em { (property.name()) }
+                (subject(&selected.scenario).trim_end_matches('?'))
+                (if selected.is_shortest { ": shortest trace that " } else { ": a trace that " }) (goal(property))
             }
             PathSource::Chosen(Some(property)) => {
                 (name) ": what if? "
                 small {
                     "forked from " a href=(format!("/trace/{name}/{}", property.name())) {
-                        "the trace to " (property.name())
+                        "the trace that " (goal(property))
                     }
                 }
             }
             PathSource::Chosen(None) if question::is_question(name) => (question::in_words(&selected.scenario)),
-            PathSource::Chosen(None) => { (name) ": step by step" },
+            PathSource::Chosen(None) => {
+                (name) ": step by step " small { (question::size_in_words(&selected.scenario.settings)) }
+            },
         }
     }
+}
+
+/// Completes "a trace that".
+fn goal(property: Property) -> Markup {
+    prose(&report::looked_for(property.as_str(), property.kind()))
 }
 
 /// The trace that a fork comes from, with the last step they share marked.
@@ -208,7 +216,7 @@ fn links(selected: &SelectedTrace) -> Markup {
                     a href=(selected.export("json")) download { "JSON" } ", "
                     a href=(selected.export("svg")) download { "SVG" } ", "
                     a href=(selected.export("html")) download { "one HTML file" } }
-                li { a href=(format!("/run?scenario={name}")) { "search this scenario" } }
+                li { a href=(question_url(name)) { "search this scenario" } }
             }
             p class="keys" { (stepper::keys()) }
             (assumptions(&selected.trace, Some(&selected.scenario.settings)))
