@@ -103,6 +103,18 @@ def test_the_hold_of_one_lock_survives(syncs: Syncs, directory: Path, rf: redfen
         assert is_locked_after_power_cut(syncs, directory, "job")
 
 
+def test_a_long_lease_with_a_short_maximum_hold_survives(syncs: Syncs, directory: Path, rf: redfence.Client) -> None:
+    with rf.lock("job", ttl=30, max_hold=12):
+        assert is_locked_after_power_cut(syncs, directory, "job")
+
+
+def test_a_lease_that_must_be_synced_is_never_inherited(rf: redfence.Client) -> None:
+    for name, headers, is_inheritable in ("a", {}, False), ("b", {"redfence-min-hold": "0"}, True):
+        body = {"resource": name, "wait_ms": 60_000}
+        grant = rf.transport.call("POST", f"/v1/leases?read={name}&inherit=true", json=body, headers=headers).json()
+        assert ("inheritable" in grant) == is_inheritable
+
+
 def test_a_lease_that_does_not_deny_a_hold_survives_and_so_does_its_release(
     syncs: Syncs, directory: Path, rf: redfence.Client
 ) -> None:

@@ -4,10 +4,11 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use futures_util::future::BoxFuture;
-use redfence_proto::node::durability::{Change, Persistence, Requester, persistence};
+use redfence_proto::node::durability::{Change, Persistence, Requester, SHORT_LEASE_MS, persistence};
 
 use super::problem::Problem;
 
@@ -21,7 +22,11 @@ pub trait DeferringNode: Debug + Send + Sync {
 }
 
 /// Whether the grant of the request with these headers must be synced before its response.
-pub(super) fn needs_sync(headers: &HeaderMap) -> bool {
+pub(super) fn needs_sync(headers: &HeaderMap, requested_ttl: Duration) -> bool {
+    // A maximum hold can shorten the TTL that the node sees.
+    if requested_ttl >= Duration::from_millis(SHORT_LEASE_MS) {
+        return true;
+    }
     let denies_hold = headers.get(MIN_HOLD_HEADER).is_some_and(|hold| hold == "0");
     persistence(Change::Delivery { denies_hold }, Requester::Server) == Persistence::Synced
 }

@@ -37,6 +37,7 @@ pub(super) async fn acquire(
         };
         server.releases.await_begun(is_wanted).await;
     }
+    let needs_sync = min_hold::needs_sync(headers, options.ttl);
     let acquired = match headers.get(WAITER_HEADER).map(HeaderValue::as_bytes) {
         Some(name) if name.is_empty() || name.len() > MAX_WAITER_BYTES => {
             return Err(Problem::invalid(format_args!("Redfence-Waiter: 1 to {MAX_WAITER_BYTES} bytes")));
@@ -48,7 +49,7 @@ pub(super) async fn acquire(
     };
     match acquired {
         Ok(held) if held.is_empty() => Err(no_token()),
-        Ok(held) => synced_if_needed(server, held, headers).await,
+        Ok(held) => synced_if_needed(server, held, needs_sync).await,
         Err(NotAcquired::LabelTooLong) => {
             Err(Problem::too_large(format_args!("holder or value: at most {MAX_LABEL_BYTES} bytes")))
         }
@@ -67,10 +68,10 @@ pub(super) async fn acquire(
 async fn synced_if_needed(
     server: &ServerState,
     held: Vec<ClientLease>,
-    headers: &HeaderMap,
+    needs_sync: bool,
 ) -> Result<Vec<ClientLease>, Problem> {
     if let Some(node) = &server.deferring_node
-        && min_hold::needs_sync(headers)
+        && needs_sync
     {
         let held = server.releases.undelivered(held);
         min_hold::sync_grants(&**node).await?;

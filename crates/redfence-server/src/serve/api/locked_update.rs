@@ -18,6 +18,7 @@ use super::memory::lease_lost;
 use crate::serve::blob::Blob;
 use crate::serve::buffers::MAX_GRANT_VALUE_BYTES;
 use crate::serve::lease::ClientLease;
+use crate::serve::min_hold;
 use crate::serve::problem::Problem;
 use crate::serve::release::{Undelivered, turn_of};
 use crate::serve::state::{LEASE_HEADER, ServerState};
@@ -72,7 +73,9 @@ impl LockedUpdate {
         };
         match &self.read {
             Some(key)
-                if self.inherit && !wait.is_zero() && may_inherit(server, target.client, key, &options) =>
+                if self.inherit
+                    && !wait.is_zero()
+                    && may_inherit(server, target.client, key, &options, headers) =>
             {
                 inherit_or_acquire(server, target, key, &options, wait, acquire_within).await
             }
@@ -154,12 +157,19 @@ impl LockedUpdate {
     }
 }
 
-/// An heir makes no request that would refuse its rights or its label.
-fn may_inherit(server: &ServerState, client: &Client, key: &str, options: &LeaseOptions) -> bool {
+/// An heir makes no request that would refuse its rights or its label, or that would sync its lease.
+fn may_inherit(
+    server: &ServerState,
+    client: &Client,
+    key: &str,
+    options: &LeaseOptions,
+    headers: &HeaderMap,
+) -> bool {
     server.locks.capabilities().extend_by_owner
         && client.can(Right::Read, key)
         && client.can(Right::Write, key)
         && options.holder.len() <= MAX_LABEL_BYTES
+        && !(server.deferring_node.is_some() && min_hold::needs_sync(headers, options.ttl))
 }
 
 /// The write of an heir's predecessor has ended the reservation. A quick function needs no new one.
