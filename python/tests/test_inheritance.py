@@ -1,9 +1,11 @@
 """An update inherits the value, and a locked one the lease, of the update before it at its server."""
 
 import json
+import socket
+import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -134,8 +136,9 @@ def test_the_heir_holds_the_lock_under_its_own_name(rf, succession, update):
     assert rf.lock(heir.key).try_acquire().release() == "released"
 
 
-def test_other_servers_name_the_heir_after_its_heartbeat(rf, succession, other_server):
+def test_other_servers_name_the_heir_without_its_heartbeat(rf, succession, other_server):
     heir = succession(locked(rf), rf)
+    leases(heir.client)[0].renew = False
     with redfence.Client(other_server.url) as other:
         eventually(lambda: holder(other, heir.key) == "heir")
 
@@ -196,14 +199,43 @@ def test_an_interrupted_client_leaves_the_heirs_lease(flaky, proxy, succession, 
             flaky.memory.update(key, change, lock=True)
 
     interrupt_writes(flaky, monkeypatch, send_and_reroute)
-    assert succession(first, flaky).is_held()
+    heir = succession(first, flaky)
+    # This outlasts the delay after which the other server acts on the withdrawal.
+    with pytest.raises(redfence.Busy):
+        flaky.acquire(heir.key, wait=1)
+    assert heir.is_held()
 
 
-def test_a_client_that_is_interrupted_before_its_write_frees_the_lock(rf, key, monkeypatch):
-    interrupt_writes(rf, monkeypatch, lambda send: None)
+@pytest.mark.parametrize("is_rerouted", [False, True])
+def test_a_client_that_is_interrupted_before_its_write_frees_the_lock(
+    flaky, proxy, key, other_server, monkeypatch, is_rerouted
+):
+    def reroute(send):
+        if is_rerouted:
+            route(proxy, other_server)
+
+    interrupt_writes(flaky, monkeypatch, reroute)
     with pytest.raises(KeyboardInterrupt):
-        rf.memory.update(key, increment, lock=True)
-    assert rf.lock(key).try_acquire().release() == "released"
+        flaky.memory.update(key, increment, lock=True)
+    # The update's TTL is 10 s.
+    assert flaky.acquire(key, wait=8).release() == "released"
+
+
+def test_a_write_ends_its_lease_although_its_client_disconnects(rf, key, server, other_server, store_url):
+    target = f"/v1/leases?read={quote(key, '')}&inherit=true"
+    grant = rf.transport.call("POST", target, json={"resource": key, "ttl_ms": 300_000, "wait_ms": 60_000}).json()
+    head = f"redfence-lease: {grant['lease_id']}\r\nredfence-release: offer\r\nif-match: 0\r\ncontent-length: 1"
+    with closing(sqlite3.connect(store_url.removeprefix("sqlite:"), timeout=LIMIT)) as store:
+        store.execute("BEGIN IMMEDIATE")
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(other_server.url.removeprefix("unix:"))
+            connection.sendall(f"PUT {path('memory', key)} HTTP/1.1\r\nhost: localhost\r\n{head}\r\n\r\n1".encode())
+            # The server accepts this connection later, and needs a round trip to the nodes for it too.
+            with redfence.Client(other_server.url) as other:
+                assert other.locked(key)
+                connection.close()
+                assert other.locked(key)
+    eventually(lambda: not rf.locked(key))
 
 
 def test_the_granting_server_ignores_the_release_of_a_lease_that_it_has_passed_on(rf, succession):

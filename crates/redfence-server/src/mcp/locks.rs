@@ -245,7 +245,7 @@ impl Session {
             .map_or_else(|| prefix.clone(), |project| lock_prefix(&project.directory, prefix));
         self.client.require(Right::Lock, prefix)?;
         let mut listing = self.service.locks.list_indexed().await;
-        for (_, lock) in &mut listing.locks {
+        for lock in listing.locks.values_mut() {
             self.service.heirs.name_holder(lock);
         }
         if listing.failed.len() > self.service.locks.quorum().spare() {

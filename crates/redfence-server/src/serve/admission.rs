@@ -11,10 +11,12 @@ use axum::response::Response;
 use tokio::sync::Semaphore;
 use tower::limit::ConcurrencyLimit;
 use tower::{Service, ServiceExt};
+use tracing::Instrument;
 
 use super::buffers::{Format, MAX_UNCOUNTED_BYTES};
 use super::capacity::Capacity;
 use super::connections::Connection;
+use super::headers::RELEASE_HEADER;
 use super::problem::Problem;
 use super::state::ServerState;
 use super::turn::wait_for_turn;
@@ -113,6 +115,17 @@ pub(super) async fn admit(
             };
             let Ok(response) = read.ok_or_else(Problem::aborted)?;
             response
+        }
+        // Only this request may end the lease that it offers, so it must finish although its client disconnects.
+        RequestClass::Light | RequestClass::Ordinary
+            if request.headers().get(RELEASE_HEADER).is_some_and(|release| release == "offer") =>
+        {
+            let server = Arc::clone(server);
+            let writing = async move {
+                let writing = next.run(request);
+                if is_small { server.run_light(writing).await } else { server.workers.run(writing).await }
+            };
+            tokio::spawn(writing.in_current_span()).await.ok().flatten().ok_or_else(Problem::aborted)?
         }
         RequestClass::Stream | RequestClass::Inline if is_small => next.run(request).await,
         RequestClass::Light if is_small => {

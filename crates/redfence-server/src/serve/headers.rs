@@ -6,6 +6,9 @@ use axum::http::HeaderMap;
 
 use super::problem::Problem;
 
+/// Makes a write end its lease. The response repeats it, as `true`, if the client need not release the lock.
+pub(super) const RELEASE_HEADER: &str = "redfence-release";
+
 /// The value of a header that must not be repeated.
 pub(super) fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]>, Problem> {
     let mut values = headers.get_all(name).into_iter();

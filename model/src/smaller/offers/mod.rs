@@ -33,6 +33,8 @@ pub(crate) enum Mutant {
     ReleasesAfterResending,
     /// A request that has found the lease at the granting server releases it, although it was passed on meanwhile.
     ForgetsPassing,
+    /// Another server acts on a withdrawal while the lease can still be passed on.
+    WithdrawsEarly,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -56,15 +58,19 @@ enum Kind {
     /// A copy of the write that expects this version.
     Write(u8),
     Release,
-    /// The end of the update's turn, with which only the granting server releases.
-    GiveUp,
+    /// Withdraws the offer of the write that expects this version.
+    GiveUp(u8),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Stage {
     InFlight,
     LookedUp,
-    Applied { is_repetition: bool },
+    Applied {
+        is_repetition: bool,
+    },
+    /// It has found the write not applied, and will release.
+    Releasing,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -100,10 +106,12 @@ pub(crate) struct State {
     version: u8,
     /// The version that the client's applied write has replaced.
     replaced: Option<u8>,
+    /// Whether the lease is too old to be passed on.
+    is_old: bool,
     sends: u8,
     has_rival_written: bool,
     has_proxy_resent: bool,
-    /// Whether the client was interrupted or has resent a write, a proxy has, or the granting server has restarted.
+    /// Whether the granting server has restarted or, beside a server of 0.9.0, a write was resent or given up.
     is_disturbed: bool,
 }
 
@@ -118,6 +126,8 @@ pub(crate) enum Action {
     Perform(Request, Reply),
     RivalWrite,
     Restart,
+    /// The lease becomes too old to be passed on.
+    Age,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -162,8 +172,15 @@ impl OffersModel {
                     request.server == Server::Granting && state.registration == Registration::Held;
                 request.stage = Stage::LookedUp;
             }
-            (_, Kind::GiveUp) if !request.is_granted_here => return None,
-            (_, Kind::Release | Kind::GiveUp) => {
+            (Stage::LookedUp, Kind::GiveUp(expected)) if !request.is_granted_here => {
+                if request.server == Server::Old || state.replaced == Some(expected) {
+                    return None;
+                }
+                if state.is_old || self.has(Mutant::WithdrawsEarly) {
+                    request.stage = Stage::Releasing;
+                }
+            }
+            (Stage::Releasing, _) | (_, Kind::Release | Kind::GiveUp(_)) => {
                 self.release(state, request);
                 return None;
             }
@@ -195,7 +212,7 @@ impl OffersModel {
             ending => ending,
         };
         match ending {
-            Ending::PassOn if state.registration == Registration::Held => {
+            Ending::PassOn if state.registration == Registration::Held && !state.is_old => {
                 state.registration = Registration::PassedOn;
                 state.has_heir = true;
             }
@@ -245,6 +262,7 @@ impl Model for OffersModel {
             has_heir: false,
             version: 0,
             replaced: None,
+            is_old: false,
             sends: 0,
             has_rival_written: false,
             has_proxy_resent: false,
@@ -274,6 +292,9 @@ impl Model for OffersModel {
                 }
             }
         }
+        if !state.is_old {
+            actions.push(Action::Age);
+        }
         if !state.has_rival_written {
             actions.push(Action::RivalWrite);
         }
@@ -288,21 +309,21 @@ impl Model for OffersModel {
             Action::Send(server) => {
                 let copies = if let Client::Offering(copies) = state.client { copies + 1 } else { 1 };
                 state.client = Client::Offering(copies);
-                state.is_disturbed |= copies > 1;
+                state.is_disturbed |= copies > 1 && self.has_old_server;
                 state.sends += 1;
                 state.send(Kind::Write(state.read), server);
             }
             Action::Interrupt(server) => {
                 let is_offered = state.client != Client::Computing;
                 let releases = !is_offered || self.has(Mutant::OnlyNewId);
-                state.send(if releases { Kind::Release } else { Kind::GiveUp }, server);
+                state.send(if releases { Kind::Release } else { Kind::GiveUp(state.read) }, server);
                 state.client = Client::Done;
-                state.is_disturbed |= is_offered;
+                state.is_disturbed |= is_offered && self.has_old_server;
             }
             Action::Duplicate(request, server) => {
                 state.send(request.kind, server);
                 state.has_proxy_resent = true;
-                state.is_disturbed = true;
+                state.is_disturbed |= self.has_old_server;
             }
             Action::Perform(request, reply) => {
                 let index = state.requests.iter().position(|other| *other == request)?;
@@ -315,6 +336,7 @@ impl Model for OffersModel {
                     self.receive(&mut state, answer, copies, next_server);
                 }
             }
+            Action::Age => state.is_old = true,
             Action::RivalWrite => {
                 state.version += 1;
                 state.has_rival_written = true;
@@ -364,6 +386,7 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         }
         Action::Duplicate(_, server) => return format!("a proxy sends the write to {} too", name_of(server)),
         Action::RivalWrite => return format!("a writer without the lock writes version {}", after.version),
+        Action::Age => return "the lease becomes too old to be passed on".to_owned(),
         Action::Restart => return "the granting server restarts".to_owned(),
         Action::Perform(request, _) => request,
     };
@@ -371,6 +394,9 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         (Stage::InFlight, _) => "looks up the lease",
         _ if after.has_heir && !before.has_heir => "passes the lease to the heir",
         _ if before.is_locked && !after.is_locked => "releases the lease",
+        (Stage::LookedUp, Kind::GiveUp(_)) if after.requests.len() == before.requests.len() => {
+            "finds the write not applied"
+        }
         _ if after.version > before.version => "applies the write",
         (Stage::LookedUp, Kind::Write(expected)) if before.replaced == Some(expected) => {
             "finds the write applied"

@@ -30,15 +30,19 @@ pub(crate) fn entries() -> Vec<Entry> {
         |title, mutant| scenario(title, OffersModel { mutant: Some(mutant), ..MIXED }, &[HEIR_KEEPS_LEASE]);
     vec![
         scenario(("offer-resent", "no copy of a request ends an heir's lease"), PROXY, &[])
-            .with_states(39_746),
+            .with_states(89_748),
         scenario(("offer-old-server", "a server that ignores the offer ends no heir's lease"), MIXED, &[])
-            .with_states(23_775),
+            .with_states(53_134),
         scenario(
             ("offer-old-server-proxy", "a proxy resends the write to a server that ignores the offer"),
             OffersModel { has_resending_proxy: true, ..MIXED },
             &[HEIR_KEEPS_LEASE],
         ),
         caught(("offer-only-new-id", "a late release reaches another server"), Mutant::OnlyNewId),
+        caught(
+            ("offer-withdrawn-early", "a write is applied after its offer was withdrawn"),
+            Mutant::WithdrawsEarly,
+        ),
         caught(("offer-repetition-releases", "a resent write releases again"), Mutant::RepetitionReleases),
         caught(
             ("offer-repetition-passes-on", "a resent write passes on a lease that was released"),

@@ -18,10 +18,11 @@ class WriteRelease:
         self._was_resent = False
         self._may_be_passed_on = False
 
-    def begin(self) -> str:
-        """Returns the value of `Redfence-Release`."""
+    def begin(self, idempotency_key: str) -> str:
+        """Returns the value of `Redfence-Release` for the write with this key."""
         if not self._lease._is_inheritable:
             return "true"
+        self._held.headers = {**self._held.headers, "idempotency-key": idempotency_key}
         self._set_offered(True)
         if self._lease.held:
             return "offer"
@@ -50,6 +51,6 @@ class WriteRelease:
             self._lease._abandon()
 
     def _set_offered(self, is_offered: bool) -> None:
-        # If the update ends meanwhile, it gives up its key, and so asks the granting server to decide.
+        # If the update ends meanwhile, it gives up its key, and so asks a server to withdraw the offer.
         self._held.headers = {**self._held.headers, "redfence-release": "true" if is_offered else "false"}
         self._lease._tenure.is_offered = is_offered

@@ -6,16 +6,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redfence::lock::clock::Clock;
 use redfence_proto::memory::update::queue::Limits;
 
 use crate::serve::lease::ClientLease;
-use crate::serve::portable::QueuedUpdate;
+use crate::serve::portable::{PortableHandle, QueuedUpdate};
 use crate::serve::problem::Problem;
 use crate::serve::release::{Undelivered, turn_of};
 use crate::serve::state::ServerState;
 use crate::service::leases::LeaseOptions;
 use crate::service::locks::LockTarget;
 use crate::service::update_queues::{Entry, Position, Written};
+
+/// How much of a wait remains for an acquisition, whose attempt needs time to be answered.
+const ATTEMPT_TIME: Duration = Duration::from_secs(1);
+
+/// After how long the nodes learn an heir's label. A quick heir is gone before anybody could look.
+const LABEL_DELAY: Duration = Duration::from_millis(100);
 
 /// The lease of a locked update, with the value that it has inherited.
 pub(super) struct Obtained {
@@ -43,6 +50,7 @@ pub(super) async fn inherit_or_acquire<F: Future<Output = Result<Undelivered, Pr
         inherited = inherit(&mut entry) => {
             if let Some(ClientLease::Portable(lease)) = inherited.lease.first() {
                 lease.relabel(&options.holder);
+                tokio::spawn(store_label_if_slow(Arc::clone(&server.clock), Arc::clone(lease)));
             }
             inherited
         }
@@ -67,18 +75,26 @@ pub(super) async fn inherit_or_acquire<F: Future<Output = Result<Undelivered, Pr
     Ok(obtained)
 }
 
-/// Returns how long it has waited. Half of `wait` remains for an acquisition, whose attempt needs time to be answered.
+/// Returns how long it has waited.
 async fn wait_in_queue(server: &ServerState, entry: &Entry<'_, Undelivered>, wait: Duration) -> Duration {
     let started = server.clock.now();
     if let Ok(_permit) = server.capacity.waiter_permit() {
         tokio::select! {
             biased;
             () = entry.wait_unless_stalled() => {}
-            () = server.clock.sleep(wait / 2) => {}
+            () = server.clock.sleep(wait.saturating_sub(ATTEMPT_TIME)) => {}
         }
     }
     entry.move_on();
     server.clock.now().since(started)
+}
+
+async fn store_label_if_slow(clock: Arc<dyn Clock>, lease: Arc<PortableHandle>) {
+    clock.sleep(LABEL_DELAY).await;
+    if lease.check().is_ok() {
+        // If this fails, the holder's first heartbeat stores the label.
+        let _ = Box::pin(lease.extend(lease.id.payload.ttl)).await;
+    }
 }
 
 /// Never completes unless the previous update passes its lease on.

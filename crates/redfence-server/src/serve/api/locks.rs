@@ -163,7 +163,7 @@ pub(super) async fn list(
         return Err(Problem::invalid(format_args!("limit: use 1 to {MAX_LISTED}, not {limit}")));
     }
     let mut listing = server.locks.list().await;
-    for (_, lock) in &mut listing.locks {
+    for lock in listing.locks.values_mut() {
         server.heirs.name_holder(lock);
     }
     let mut matching =

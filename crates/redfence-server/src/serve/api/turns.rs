@@ -11,9 +11,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::memory::{lease_lost, store_problem};
-use super::write_release::RELEASE_HEADER;
-use crate::serve::headers::{flag_header, requested_wait};
-use crate::serve::lease::ClientLease;
+use super::write_release::withdraw_offer;
+use crate::serve::headers::{RELEASE_HEADER, flag_header, requested_wait};
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LeaseHeader, ServerState, StateExtractor};
 use crate::serve::turn::{as_waiter, turn_name, wanted_priority};
@@ -113,7 +112,8 @@ pub(super) async fn renew(
         ("redfence-turn" = String, Header, description = "The name that the update's read had"),
         ("redfence-lease" = Option<String>, Header, description = "With `Redfence-Renews`: the `lease_id` whose reservation of the key ends"),
         ("redfence-renews" = Option<bool>, Header, description = "As in the read"),
-        ("redfence-release" = Option<bool>, Header, description = "After a write with `Redfence-Release: offer` whose outcome is unknown: releases the lease, if this server has granted it and no update has inherited it"),
+        ("redfence-release" = Option<bool>, Header, description = "After a write with `Redfence-Release: offer` whose outcome is unknown: releases the lease, unless an update may have inherited it"),
+        ("idempotency-key" = Option<String>, Header, description = "That of the write. Without it, only the granting server releases the lease"),
     ), responses(
     (status = 204, description = "The turn has ended, now or earlier"),
     (status = 410, description = "`lost`: the lease has ended", body = ProblemDocument, content_type = "application/problem+json"),
@@ -130,11 +130,7 @@ pub(super) async fn end(
     server.turns.give_up(&key, caller.name).await;
     if flag_header(&headers, RELEASE_HEADER)? {
         // The release also clears the reservation, which may otherwise be an heir's.
-        if let Some(id) = LeaseHeader::parse(&headers)?.lock
-            && let Some(lease) = server.client_leases.granted_here(id, &client)
-        {
-            server.releases.begin_for(ClientLease::Portable(lease));
-        }
+        withdraw_offer(&server, &client, &headers, &key)?;
         return Ok(StatusCode::NO_CONTENT);
     }
     if caller.renews

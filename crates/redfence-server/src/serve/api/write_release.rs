@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
-use redfence_proto::memory::update::offer::Ending;
+use redfence::memory::Idempotency;
+use redfence_proto::memory::update::offer::{Ending, WITHDRAWAL_DELAY};
 
+use super::writes::IDEMPOTENCY_KEY;
 use crate::serve::buffers::MAX_GRANT_VALUE_BYTES;
-use crate::serve::headers::single_header;
+use crate::serve::headers::{RELEASE_HEADER, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::portable::{PortableHandle, QueuedUpdate};
 use crate::serve::problem::Problem;
@@ -14,9 +16,7 @@ use crate::serve::release::turn_of;
 use crate::serve::state::{LeaseHeader, ServerState};
 use crate::service::client::Client;
 use crate::service::content::Condition;
-
-/// A response repeats it, as `true`, if the client need not release the lock.
-pub(super) const RELEASE_HEADER: &str = "redfence-release";
+use crate::service::keys::checked_client_key;
 
 pub(super) enum WriteRelease<'a> {
     Release(&'a str),
@@ -84,6 +84,43 @@ impl<'a> WriteRelease<'a> {
             (Ending::PassOn | Ending::Release, None) => return server.releases.begin(id, client).await,
         }
         true
+    }
+}
+
+/// Begins to release the lease of a write that its client has given up, unless an heir may have it.
+pub(super) fn withdraw_offer(
+    server: &Arc<ServerState>,
+    client: &Client,
+    headers: &HeaderMap,
+    key: &str,
+) -> Result<(), Problem> {
+    let Some(id) = LeaseHeader::parse(headers)?.lock else { return Ok(()) };
+    if let Some(lease) = server.client_leases.granted_here(id, client) {
+        server.releases.begin_for(ClientLease::Portable(lease));
+    } else if let Some(operation_id) = single_header(headers, IDEMPOTENCY_KEY)? {
+        // Only the key and the name of a write matter for whether it was applied.
+        let write = Idempotency::new(operation_id, []);
+        let key = checked_client_key(key).map_err(Problem::invalid)?.to_owned();
+        tokio::spawn(release_unless_applied(Arc::clone(server), client.clone(), id.to_owned(), key, write));
+    }
+    Ok(())
+}
+
+async fn release_unless_applied(
+    server: Arc<ServerState>,
+    client: Client,
+    id: String,
+    key: String,
+    write: Idempotency,
+) {
+    if server.stop.run_until_cancelled(server.clock.sleep(WITHDRAWAL_DELAY)).await.is_none() {
+        return;
+    }
+    let store = Arc::clone(server.memory.store());
+    let applied = server.run_light(async move { write.recall(&*store, &key).await }).await;
+    // If the write was applied, its server ends the lease. If the store fails, the lease expires.
+    if let Some(Ok(None)) = applied {
+        server.releases.release(id, client).await;
     }
 }
 
