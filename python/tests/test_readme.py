@@ -11,7 +11,7 @@ from support import LIMIT
 
 def test_three_agents_count_to_300(tmp_path):
     readme = (Path(__file__).parents[2] / "README.md").read_text()
-    [program] = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+    program = re.search(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)[1]
     # Its 1,200 requests take longer than one wait. The signal prints the threads of a program that hangs.
     limited = [require("timeout"), "--signal=ABRT", str(5 * LIMIT), sys.executable, "-X", "faulthandler"]
     assert subprocess.check_output([*limited, "-W", "error", "-c", program], cwd=tmp_path, text=True) == "300\n"
