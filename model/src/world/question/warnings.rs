@@ -66,7 +66,7 @@ fn unprotected_store(settings: &Settings, found: &[Finding]) -> Option<&'static 
         }
         Verdict::Holds if is_write_instant(settings) => Some(
             "a write takes no time in this question, and this store does not check every token; \
-             the fault `pause` delays the write",
+             add the fault `pause` to delay the write and see whether an update is lost",
         ),
         _ => None,
     }
