@@ -19,6 +19,7 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "released-lock-granted" => "once faults stop and every owner has released the lock, it is granted",
         "epochs-settle" => "once faults stop, only a bounded number of joins change an epoch",
         "at-most-k-holders" => "there are no more holders than permits",
+        "heir-keeps-lease" => "no request of an earlier update ends the lease that an update has inherited",
         "refusal-is-final" => "no copy of a refused write is applied later",
         "stale-claim-refused" => "only the latest claim of a task writes its results",
         "exact-attempts" => "a task has exactly its limit of attempts, and an interrupted claim is none",

@@ -37,7 +37,8 @@ pub(crate) fn entries() -> Vec<Entry> {
             ("offer-old-server-proxy", "a proxy resends the write to a server that ignores the offer"),
             OffersModel { has_resending_proxy: true, ..MIXED },
             &[HEIR_KEEPS_LEASE],
-        ),
+        )
+        .excluded_by("unbroken-leases"),
         caught(("offer-only-new-id", "a late release reaches another server"), Mutant::OnlyNewId),
         caught(
             ("offer-withdrawn-early", "a write is applied after its offer was withdrawn"),
