@@ -45,7 +45,7 @@
 //!
 //! * [`locks.lock(name)`](DistributedLock::lock) requests a lock. Await it for a guard, or call
 //!   [`run`](LockRequest::run) to run a future under the lock, which is cancelled if the lock is lost.
-//! * `memory.json(key)`, in [`memory`], is a shared value with `get` and `update`.
+//! * `memory.json(key)`, in [`memory`], is a shared value with `get`, `set` and `update`.
 //!
 //! [`primitives`] has leader election, read-write locks, and the acquisition of several locks at once.
 //!

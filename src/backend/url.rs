@@ -18,12 +18,12 @@ pub(crate) fn apply(url: &str, config: &mut BackendConfig) -> Result<(), ConfigE
     };
     let scheme = written.to_ascii_lowercase();
     match scheme.as_str() {
-        "postgres" | "postgresql" => config.postgres = Some(Endpoint(format!("{scheme}://{rest}"))),
         "etcd" => config.etcd = list(&members, "http://"),
         "etcds" => config.etcd = list(&members, "https://"),
         "zookeeper" => config.zookeeper = Some(Endpoint(members)),
         _ => match scheme.split('+').next() {
             Some("redis" | "rediss" | "valkey" | "valkeys" | "unix") => config.nodes = list(url, ""),
+            Some("postgres" | "postgresql") => config.postgres = Some(Endpoint(format!("{scheme}://{rest}"))),
             _ => return Err(ConfigError::UnknownScheme),
         },
     }
@@ -44,6 +44,7 @@ mod tests {
             ("ETCDS://a:1, b:2", "|https://a:1 https://b:2||"),
             ("zookeeper://a:1,b:2/app", "||a:1,b:2/app|"),
             (" PostgreSQL://a:1,b:2/db\n", "|||postgresql://a:1,b:2/db"),
+            ("postgresql+psycopg://a/db", "|||postgresql+psycopg://a/db"),
             ("redis+sentinel://a:1,b:2/main", "redis+sentinel://a:1 b:2/main|||"),
         ] {
             apply(url, &mut config).unwrap();
@@ -56,7 +57,7 @@ mod tests {
             let joined = given.map(|list| Vec::from_iter(list.iter().map(|entry| &*entry.0)).join(" "));
             assert_eq!(joined.join("|"), expected);
         }
-        for wrong in ["", "a:1", "consul://a:1", "postgres+x://a"] {
+        for wrong in ["", "a:1", "consul://a:1", "mysql+x://a"] {
             assert_eq!(apply(wrong, &mut config), Err(ConfigError::UnknownScheme), "{wrong:?}");
         }
     }

@@ -81,7 +81,8 @@ impl FileRequest {
     }
 
     /// Overrides [`LockBuilder::label`](crate::LockBuilder::label).
-    pub fn label(self, text: &str) -> Self {
+    pub fn label(self, text: impl AsRef<str>) -> Self {
+        let text = text.as_ref();
         Self { label: Some(text.to_owned()), ..self }
     }
 

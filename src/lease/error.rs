@@ -336,8 +336,9 @@ pub enum AcquireError {
         /// Each node's last reply.
         report: Report,
     },
-    /// The key holds data that is not a lock, and was left unchanged. Use another name or prefix.
-    #[error("{resource:?} is not a lock: it holds other data on too many nodes to reach a quorum [{report}]")]
+    /// The key holds other data, and was left unchanged. If it is a string without a TTL, another library may hold
+    /// the lock without a timeout. Otherwise use another name or prefix.
+    #[error("{resource:?} {} [{report}]", occupied(report))]
     NotALock {
         /// The lock name.
         resource: String,
@@ -479,4 +480,15 @@ pub enum ExtendError {
     /// The runtime is shutting down.
     #[error("the runtime is shutting down")]
     Shutdown,
+}
+
+/// Why the key of a lock cannot be used.
+fn occupied(report: &Report) -> &'static str {
+    let lacks_ttl =
+        |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(error) if error.is_key_without_ttl());
+    if report.count(lacks_ttl) == 0 {
+        return "is not a lock: it holds other data on too many nodes to reach a quorum";
+    }
+    "is not a lock with a TTL: another library may hold it without a timeout, as redis-py does by default; try again \
+     after its release, and give that library's lock a timeout, so that redfence can wait for it"
 }

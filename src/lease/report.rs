@@ -38,8 +38,8 @@ pub enum NodeError {
     /// The node is a replica.
     #[error("a read-only replica: {0}; give the primary, or a redis+sentinel:// URL")]
     Replica(String),
-    /// The key holds data that is not a lock, and was left unchanged.
-    #[error("the key is not a lock: {0}; choose another resource name")]
+    /// The key holds data that is not a lock, or another library's lock without a TTL. It was left unchanged.
+    #[error("{}", advice::for_occupied_key(.0))]
     NotALock(String),
     /// One of redfence's own keys on the node holds unexpected data, and was left unchanged.
     #[error("damaged bookkeeping: {0}")]
@@ -104,6 +104,12 @@ impl NodeError {
     /// Whether retrying cannot help until the configuration or the node is changed.
     pub fn is_permanent(&self) -> bool {
         !matches!(self, Self::Unreachable(_) | Self::NoAnswer(_) | Self::Other(_))
+    }
+
+    /// Whether the lock's key is a string without a TTL. Another name would then not exclude the library that may hold it.
+    #[doc(hidden)]
+    pub fn is_key_without_ttl(&self) -> bool {
+        matches!(self, Self::NotALock(cause) if advice::lacks_ttl(cause))
     }
 
     /// The error's name in spans and metrics.

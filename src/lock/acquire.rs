@@ -142,8 +142,8 @@ impl LockRequest {
     }
 
     /// Overrides [`LockBuilder::label`](super::LockBuilder::label).
-    pub fn label(mut self, text: &str) -> Self {
-        self.label = Some(one_line(text).into());
+    pub fn label(mut self, text: impl AsRef<str>) -> Self {
+        self.label = Some(one_line(text.as_ref()).into());
         self
     }
 

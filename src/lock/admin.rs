@@ -39,7 +39,8 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// If the lock name is invalid.
-    pub async fn break_lock(self, lock_name: &str, reason: &str) -> Result<Broken, ConfigError> {
+    pub async fn break_lock(self, lock_name: impl AsRef<str>, reason: &str) -> Result<Broken, ConfigError> {
+        let lock_name = lock_name.as_ref();
         let backend = &self.locks.inner.backend;
         let quorum = self.locks.quorum();
         let seen = self.locks.inspect(lock_name).await?;

@@ -165,8 +165,8 @@ impl LockBuilder {
     /// let locks = DistributedLock::builder().nodes(nodes).label(&label).build()?;
     /// # Ok::<(), redfence::lock::error::ConfigError>(())
     /// ```
-    pub fn label(mut self, text: &str) -> Self {
-        self.label = Some(one_line(text).into());
+    pub fn label(mut self, text: impl AsRef<str>) -> Self {
+        self.label = Some(one_line(text.as_ref()).into());
         self
     }
 

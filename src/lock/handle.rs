@@ -56,8 +56,8 @@ pub(super) struct Inner {
 impl DistributedLock {
     /// A lock's name with this client's namespace and prefix, as PostgreSQL's `redfence_lock.fence` expects it.
     /// On Redis it is the lock's key.
-    pub fn qualified_name(&self, lock_name: &str) -> String {
-        self.inner.backend.qualified_name(lock_name)
+    pub fn qualified_name(&self, lock_name: impl AsRef<str>) -> String {
+        self.inner.backend.qualified_name(lock_name.as_ref())
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {

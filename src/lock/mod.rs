@@ -83,8 +83,8 @@ impl DistributedLock {
     /// ```
     ///
     /// `try_acquire`, `acquire`, `acquire_timeout`, `run` and `run_timeout` are shorthands for such requests.
-    pub fn lock(&self, lock_name: &str) -> LockRequest {
-        LockRequest::new(self.clone(), lock_name)
+    pub fn lock(&self, lock_name: impl AsRef<str>) -> LockRequest {
+        LockRequest::new(self.clone(), lock_name.as_ref())
     }
 
     /// Tries once, and does not wait for another holder. If simultaneous callers split the vote, it is
@@ -94,8 +94,18 @@ impl DistributedLock {
     ///
     /// # Errors
     /// [`AcquireError::Contended`] if another client holds the lock; see [`AcquireError`] for the others.
-    pub async fn try_acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
-        self.lock(lock_name).try_acquire().await
+    /// The result is no `Option`, so match that error:
+    ///
+    /// ```no_run
+    /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
+    /// let guard = match locks.try_acquire("report").await {
+    ///     Err(redfence::AcquireError::Contended { .. }) => return Ok(()),
+    ///     other => other?,
+    /// };
+    /// # Ok(()) }
+    /// ```
+    pub async fn try_acquire(&self, lock_name: impl AsRef<str>) -> Result<LockGuard, AcquireError> {
+        self.lock(lock_name.as_ref()).try_acquire().await
     }
 
     /// Waits for the lock without a time limit. The lease is extended while the guard lives, up to the
@@ -111,8 +121,8 @@ impl DistributedLock {
     ///
     /// # Errors
     /// Any error that is not [retryable](AcquireError::is_retryable), without waiting.
-    pub async fn acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
-        self.lock(lock_name).acquire().await
+    pub async fn acquire(&self, lock_name: impl AsRef<str>) -> Result<LockGuard, AcquireError> {
+        self.lock(lock_name.as_ref()).acquire().await
     }
 
     /// Like [`acquire`](Self::acquire), but waits for at most `timeout`.
@@ -121,10 +131,10 @@ impl DistributedLock {
     /// The last attempt's error after the timeout, or without waiting one that is not retryable.
     pub async fn acquire_timeout(
         &self,
-        lock_name: &str,
+        lock_name: impl AsRef<str>,
         timeout: Duration,
     ) -> Result<LockGuard, AcquireError> {
-        self.lock(lock_name).timeout(timeout).acquire().await
+        self.lock(lock_name.as_ref()).timeout(timeout).acquire().await
     }
 
     /// Waits for the lock without a time limit, and runs `work` under it.
@@ -138,11 +148,15 @@ impl DistributedLock {
     ///
     /// # Errors
     /// [`RunError::Acquire`] if the work was not started, [`RunError::Lost`] if it was stopped.
-    pub async fn run<T, F>(&self, lock_name: &str, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+    pub async fn run<T, F>(
+        &self,
+        lock_name: impl AsRef<str>,
+        work: impl FnOnce(Lease) -> F,
+    ) -> Result<T, RunError>
     where
         F: Future<Output = T>,
     {
-        self.lock(lock_name).run(work).await
+        self.lock(lock_name.as_ref()).run(work).await
     }
 
     /// Runs `work` under the lock, and waits for the lock for at most `timeout`; otherwise like
@@ -152,14 +166,14 @@ impl DistributedLock {
     /// [`RunError::Acquire`] if the work was not begun, [`RunError::Lost`] if it was stopped.
     pub async fn run_timeout<T, F>(
         &self,
-        lock_name: &str,
+        lock_name: impl AsRef<str>,
         timeout: Duration,
         work: impl FnOnce(Lease) -> F,
     ) -> Result<T, RunError>
     where
         F: Future<Output = T>,
     {
-        self.lock(lock_name).timeout(timeout).run(work).await
+        self.lock(lock_name.as_ref()).timeout(timeout).run(work).await
     }
 
     /// The properties of the back end.
@@ -195,8 +209,9 @@ impl DistributedLock {
     /// If the lock name is invalid.
     pub async fn inspect(
         &self,
-        lock_name: &str,
+        lock_name: impl AsRef<str>,
     ) -> Result<Report<Result<Inspection, NodeError>>, ConfigError> {
+        let lock_name = lock_name.as_ref();
         let lock_name = self.checked(lock_name)?;
         Ok(self.inner.backend.inspect(&lock_name).await)
     }
@@ -237,7 +252,12 @@ impl DistributedLock {
     ///
     /// # Errors
     /// If the resource name is not valid.
-    pub async fn release_owner(&self, lock_name: &str, owner: Owner) -> Result<Report, ConfigError> {
+    pub async fn release_owner(
+        &self,
+        lock_name: impl AsRef<str>,
+        owner: Owner,
+    ) -> Result<Report, ConfigError> {
+        let lock_name = lock_name.as_ref();
         let lock_name = self.checked(lock_name)?;
         let released = self.inner.backend.release_owner(&lock_name, owner);
         Ok(released.instrument(spans::release(&lock_name, owner)).await)
@@ -253,10 +273,11 @@ impl DistributedLock {
     /// own session can be renewed.
     pub async fn extend_owner(
         &self,
-        lock_name: &str,
+        lock_name: impl AsRef<str>,
         owner: Owner,
         ttl: Duration,
     ) -> Result<Report, ConfigError> {
+        let lock_name = lock_name.as_ref();
         let lock_name = self.checked(lock_name)?;
         let ttl = check::checked_ttl(ttl, self.inner.backend.drift())?;
         let extended = self.inner.backend.extend_owner(&lock_name, owner, ttl);

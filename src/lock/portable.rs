@@ -58,11 +58,12 @@ impl DistributedLock {
     /// nodes answer, and [`ExtendError::Config`] for an invalid name or TTL.
     pub async fn resume(
         &self,
-        lock_name: &str,
+        lock_name: impl AsRef<str>,
         ttl: Duration,
         token: Option<FencingToken>,
         is_ours: impl Fn(Owner) -> bool,
     ) -> Result<PortableLease, ExtendError> {
+        let lock_name = lock_name.as_ref();
         let lock_name = self.checked(lock_name)?;
         let ttl = checked_ttl(ttl, self.inner.backend.drift())?;
         let mut found = None;

@@ -53,12 +53,16 @@ impl DistributedLock {
     ///
     /// # Errors
     /// The work's error, or a [`RunError`] converted to that type.
-    pub async fn run_fallible<T, E, F>(&self, lock_name: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
+    pub async fn run_fallible<T, E, F>(
+        &self,
+        lock_name: impl AsRef<str>,
+        work: impl FnOnce(Lease) -> F,
+    ) -> Result<T, E>
     where
         E: From<RunError>,
         F: Future<Output = Result<T, E>>,
     {
-        self.lock(lock_name).run_fallible(work).await
+        self.lock(lock_name.as_ref()).run_fallible(work).await
     }
 }
 

@@ -35,7 +35,7 @@
 //! | To | Use | Folder |
 //! |---|---|---|
 //! | Open a store | [`StoreUrl`] and [`StoreOptions`], or [`InProcessStore`], [`RedisStore`], `SqliteStore` and `PostgresStore` | `builtin` |
-//! | Read and update a value | [`SharedMemory::json`], which returns a [`JsonValue`] | `updates` |
+//! | Read, write, update or wait for a value | [`SharedMemory::json`], which returns a [`JsonValue`] | `updates` |
 //! | Choose whether an update locks | [`Strategy`] | `updates` |
 //! | Update several keys | [`SharedMemory::update_all`] | `updates` |
 //! | Update bytes, or a value's expiry and embeddings | [`SharedMemory`], with [`Edit`], [`Revision`] and [`Expiry`] | `updates` |

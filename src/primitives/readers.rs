@@ -18,7 +18,8 @@ impl DistributedLock {
     ///
     /// # Errors
     /// If the name is invalid.
-    pub async fn readers(&self, name: &str) -> Result<Readers, ConfigError> {
+    pub async fn readers(&self, name: impl AsRef<str>) -> Result<Readers, ConfigError> {
+        let name = name.as_ref();
         check_name(self, name)?;
         let slots = (0..MAX_READERS).map(|index| reader_name(name, index)).collect();
         let slots = self.possibly_held(slots).await;

@@ -74,7 +74,8 @@ impl<K> Request<K> {
     }
 
     /// Overrides [`LockBuilder::label`](crate::LockBuilder::label).
-    pub fn label(mut self, text: &str) -> Self {
+    pub fn label(mut self, text: impl AsRef<str>) -> Self {
+        let text = text.as_ref();
         self.settings.label = Some(text.to_owned());
         self
     }

@@ -53,7 +53,8 @@ impl DistributedLock {
     /// locks.write("index").run(|lease| async move { println!("rebuilding with {:?}", lease.token()) }).await
     /// # }
     /// ```
-    pub fn read(&self, name: &str) -> ReadRequest {
+    pub fn read(&self, name: impl AsRef<str>) -> ReadRequest {
+        let name = name.as_ref();
         Request::new(self, Read(name.to_owned()))
     }
 
@@ -69,7 +70,8 @@ impl DistributedLock {
     ///
     /// After a break, the writer can be valid beside later readers and writers until it notices. A store
     /// rejects it after a later writer's token or a reader's [barrier](ReadGuard::barrier).
-    pub fn write(&self, name: &str) -> WriteRequest {
+    pub fn write(&self, name: impl AsRef<str>) -> WriteRequest {
+        let name = name.as_ref();
         Request::new(self, Write(name.to_owned()))
     }
 }

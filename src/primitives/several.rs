@@ -196,18 +196,21 @@ impl LeaseSet {
     }
 
     /// The lease of this lock, if it is in the set.
-    pub fn get(&self, name: &str) -> Option<&Lease> {
-        self.leases.binary_search_by(|lease| lease.resource().cmp(name)).ok().map(|at| &self.leases[at])
+    pub fn get(&self, name: impl AsRef<str>) -> Option<&Lease> {
+        self.leases
+            .binary_search_by(|lease| lease.resource().cmp(name.as_ref()))
+            .ok()
+            .map(|at| &self.leases[at])
     }
 
     /// The [token](Lease::token) of this lock. `None` for another name, and in classic mode.
-    pub fn token(&self, name: &str) -> Option<FencingToken> {
-        self.get(name)?.token()
+    pub fn token(&self, name: impl AsRef<str>) -> Option<FencingToken> {
+        self.get(name.as_ref())?.token()
     }
 
     /// The [fence](Lease::fence) of this lock. `None` for another name, and in classic mode.
-    pub fn fence(&self, name: &str) -> Option<Fence> {
-        self.get(name)?.fence()
+    pub fn fence(&self, name: impl AsRef<str>) -> Option<Fence> {
+        self.get(name.as_ref())?.fence()
     }
 
     /// Whether all leases are still valid.

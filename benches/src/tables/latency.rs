@@ -242,8 +242,7 @@ impl ProxiedBackend {
             async || [timed(long_timeout.acquire_timeout("silent", wait)).await, timed(sleep(wait)).await];
         self.row("wait of 50 ms at silent servers", "timer", self.rounds, sample).await;
         let sample = async || {
-            let attempts =
-                (0..100).map(|number| short_timeout.lock(&format!("silent{number}")).try_acquire());
+            let attempts = (0..100).map(|number| short_timeout.lock(format!("silent{number}")).try_acquire());
             [timed(join_all(attempts)).await, timed(sleep(node_timeout)).await]
         };
         self.row("100 attempts at silent servers, node timeout 1 s", "timer", self.slow_rounds(), sample)

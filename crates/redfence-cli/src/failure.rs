@@ -115,11 +115,13 @@ impl From<AcquireError> for Failure {
             AcquireError::PermitsMismatch { theirs, .. } => {
                 (Exit::Configuration, format!("pass --permits {theirs}; redfence list shows the holders"))
             }
-            AcquireError::NotALock { .. } => {
-                let advice = "use another resource name; but if redfence status RESOURCE \
-                              shows a holder, the lock has lost its TTL: run redfence break";
+            AcquireError::NotALock { report, .. }
+                if report.count(|answer| matches!(answer, NodeAnswer::Failed(error) if error.is_key_without_ttl())) > 0 =>
+            {
+                let advice = "if redfence status RESOURCE shows a holder, the lock has lost its TTL: run redfence break";
                 (Exit::Configuration, advice.to_owned())
             }
+            AcquireError::NotALock { .. } => (Exit::Configuration, "use another resource name".to_owned()),
             AcquireError::Unusable { report, .. }
                 if report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Tls(_)))) > 0 =>
             {

@@ -16,6 +16,18 @@ pub(crate) fn for_login(cause: &str) -> &'static str {
     }
 }
 
+/// Describes a key that holds no lock of ours, for this reason.
+pub(crate) fn for_occupied_key(cause: &str) -> String {
+    if lacks_ttl(cause) {
+        return "the key has no TTL".to_owned();
+    }
+    format!("the key is not a lock: {cause}; choose another resource name")
+}
+
+pub(crate) fn lacks_ttl(cause: &str) -> bool {
+    cause.contains("has no TTL")
+}
+
 /// What to add to the advice of `redis+cluster://`, after a shard's error with this message.
 pub(crate) fn for_shard(cause: &str) -> String {
     match cause.to_ascii_uppercase().contains("CROSSSLOT") {

@@ -48,8 +48,8 @@ impl DistributedLock {
     /// .await
     /// # }
     /// ```
-    pub fn semaphore(&self, name: &str, permits: u32) -> LockRequest {
-        LockRequest { permits: Some(permits), ..self.lock(name) }
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: u32) -> LockRequest {
+        LockRequest { permits: Some(permits), ..self.lock(name.as_ref()) }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::memory::{InProcessStore, RedisStore, Store, StoreError, StoreOptions}
 /// | `redis+sentinel://HOST:PORT,../NAME`, `redis+cluster://HOST:PORT,..` | [`RedisStore`] | `memory` |
 /// | `redis+unix:///PATH`, `unix:///PATH` | [`RedisStore`] | `memory` |
 /// | `sqlite:PATH` | `SqliteStore` | `sqlite` |
-/// | `postgres://HOST/DB`, `postgresql://HOST/DB` | `PostgresStore` | `postgres` |
+/// | `postgres://HOST/DB`, `postgresql://HOST/DB`, `postgresql+DRIVER://HOST/DB` | `PostgresStore` | `postgres` |
 /// | `host=HOST dbname=DB`, as in libpq | `PostgresStore` | `postgres` |
 ///
 /// In a scheme, `valkey` means the same as `redis`.
@@ -102,12 +102,8 @@ impl FromStr for StoreUrl {
             _ if is_redis(text) => Ok(Self::Redis(text.to_owned())),
             // An in-memory SQLite database is private to its connection, so workers would not share it.
             Some(("sqlite", path)) if !["", ":memory:"].contains(&path) => Ok(Self::Sqlite(path.into())),
-            Some(("postgres", url)) if url.starts_with("postgres://") || url.starts_with("postgresql://") => {
-                Ok(Self::Postgres(url.to_owned()))
-            }
-            Some(("postgres" | "postgresql", rest)) if rest.starts_with("//") => {
-                Ok(Self::Postgres(text.to_owned()))
-            }
+            Some(("postgres", url)) if is_postgres(url) => Ok(Self::Postgres(url.to_owned())),
+            _ if is_postgres(text) => Ok(Self::Postgres(text.to_owned())),
             _ => Err(StoreError::Address {
                 problem: "use in-process, sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB".to_owned(),
             }),
@@ -124,6 +120,12 @@ fn is_redis(text: &str) -> bool {
         ["unix"] | ["redis" | "valkey", "unix"] => rest.starts_with('/'),
         _ => false,
     }
+}
+
+/// SQLAlchemy's URLs also name a driver, as in `postgresql+psycopg://`.
+fn is_postgres(text: &str) -> bool {
+    let Some((scheme, _)) = text.split_once("://") else { return false };
+    matches!(scheme.split('+').next(), Some("postgres" | "postgresql"))
 }
 
 /// Whether this begins like libpq's `key=value` form.
@@ -172,7 +174,8 @@ mod tests {
                 assert_eq!(text.parse::<StoreUrl>().unwrap(), StoreUrl::Redis(url.to_owned()), "{text}");
             }
         }
-        for url in ["postgres://a/db", "postgresql://a/db", "host=::1 dbname=db"] {
+        for url in ["postgres://a/db", "postgresql://a/db", "postgresql+psycopg://a/db", "host=::1 dbname=db"]
+        {
             for text in [url.to_owned(), format!("postgres:{url}")] {
                 assert_eq!(text.parse::<StoreUrl>().unwrap(), StoreUrl::Postgres(url.to_owned()), "{text}");
             }

@@ -13,12 +13,13 @@ use super::super::{Edit, SharedMemory, Strategy, UpdateError};
 /// As [`SharedMemory::update`] under [`Strategy::Locked`].
 pub async fn get_or_fill<E, F>(
     memory: &SharedMemory,
-    key: &str,
+    key: impl AsRef<str>,
     mut fill: impl FnMut() -> F,
 ) -> Result<Vec<u8>, UpdateError<E>>
 where
     F: Future<Output = Result<Vec<u8>, E>>,
 {
+    let key = key.as_ref();
     loop {
         // A cache hit needs no lock.
         if let Some(value) = memory.get(key).await? {

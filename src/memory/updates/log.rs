@@ -79,6 +79,7 @@ impl SharedMemory {
             UpdateError::Work(_)
             | UpdateError::NoLocks
             | UpdateError::KeyReused
+            | UpdateError::Changed { .. }
             | UpdateError::Store(StoreError::StaleClaim { .. })
             | UpdateError::Json { .. } => return,
             UpdateError::Conflicts { .. } | UpdateError::Reserved => {

@@ -17,6 +17,7 @@ mod steps;
 mod strategy;
 mod update;
 mod update_all;
+mod waiting;
 mod warnings;
 
 use std::any::Any;
@@ -132,8 +133,8 @@ impl SharedMemory {
 
     /// Guards all keys with the one lock of this name, instead of one lock for each key. Locked updates
     /// of different keys then wait for each other.
-    pub fn one_lock(mut self, lock_name: &str) -> Self {
-        self.lock_name = Some(Arc::from(lock_name));
+    pub fn one_lock(mut self, lock_name: impl AsRef<str>) -> Self {
+        self.lock_name = Some(Arc::from(lock_name.as_ref()));
         self.queues = Arc::default();
         self
     }
@@ -209,8 +210,8 @@ impl SharedMemory {
     }
 
     /// Whether [`Strategy::Adaptive`] currently takes the lock for this key.
-    pub fn takes_lock(&self, key: &str) -> bool {
-        self.locked_keys.is_locked(key)
+    pub fn takes_lock(&self, key: impl AsRef<str>) -> bool {
+        self.locked_keys.is_locked(key.as_ref())
     }
 
     /// The name of the lock that guards this key.
@@ -235,8 +236,8 @@ impl SharedMemory {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(match self.store.read(key, None).await? {
+    pub async fn get(&self, key: impl AsRef<str>) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(match self.store.read(key.as_ref(), None).await? {
             Read::Value { value, .. } => Some(value),
             Read::Missing { .. } | Read::Fenced { .. } => None,
         })

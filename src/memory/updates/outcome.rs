@@ -96,8 +96,18 @@ pub enum UpdateError<E = Infallible> {
         /// The conversion error.
         source: serde_json::Error,
     },
-    /// The store has rejected the fence of an [update of several keys](super::UpdateAll::under), which was not
-    /// applied.
+    /// The key has changed since it was read under a fence or a claim, so [`set`](super::JsonValue::set) or
+    /// [`remove`](super::JsonValue::remove) was not applied.
+    #[error(
+        "the value at {key:?} has changed since it was read; read it again, or use update, which retries"
+    )]
+    #[non_exhaustive]
+    Changed {
+        /// The value's key.
+        key: String,
+    },
+    /// The store has rejected the fence of a [value](super::JsonValue::under) or of an
+    /// [update of several keys](super::UpdateAll::under). Nothing was written.
     #[error("the store has seen token {seen} at {key:?}, and rejects this lease; stop the work under it")]
     #[non_exhaustive]
     Fenced {
@@ -125,7 +135,7 @@ impl<E> UpdateError<E> {
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Work(_) => "work_failed",
-            Self::Conflicts { .. } => "conflicts",
+            Self::Conflicts { .. } | Self::Changed { .. } => "conflicts",
             Self::LeaseLost { .. } | Self::Fenced { .. } => "lease_lost",
             Self::TokensBehind { .. } => "tokens_behind",
             Self::NoLocks => "no_locks",
@@ -166,6 +176,7 @@ impl<E> UpdateError<E> {
             Self::Reserved => UpdateError::Reserved,
             Self::KeyReused => UpdateError::KeyReused,
             Self::Json { key, source } => UpdateError::Json { key, source },
+            Self::Changed { key } => UpdateError::Changed { key },
             Self::Fenced { key, seen } => UpdateError::Fenced { key, seen },
         })
     }

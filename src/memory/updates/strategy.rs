@@ -9,6 +9,9 @@ pub enum Strategy {
     /// Takes the key's lock and uses its fencing token, so other writers wait. Use it for slow or
     /// expensive work, such as an LLM call.
     ///
+    /// Locks are not reentrant. If you hold the key's lock already, this waits for your own guard; update
+    /// [`under`](crate::memory::JsonValue::under) its fence instead.
+    ///
     /// The key is also reserved in the store, so optimistic updates of any process wait too. A direct
     /// [`Store::write`](crate::memory::Store::write) does not wait, and makes the work run again.
     /// So can an optimistic write just after the lease has passed from one task to the next.

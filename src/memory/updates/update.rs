@@ -35,7 +35,7 @@ impl SharedMemory {
     /// written.
     pub async fn update<R, E, F>(
         &self,
-        key: &str,
+        key: impl AsRef<str>,
         strategy: Strategy,
         work: impl FnMut(Option<Vec<u8>>) -> F,
     ) -> Result<Updated, UpdateError<E>>
@@ -43,7 +43,9 @@ impl SharedMemory {
         R: Into<Edit>,
         F: Future<Output = Result<R, E>>,
     {
-        UpdateDriver::new(self, key, strategy, None).run(work, |edit| Revision::from(R::into(edit))).await
+        UpdateDriver::new(self, key.as_ref(), strategy, None)
+            .run(work, |edit| Revision::from(R::into(edit)))
+            .await
     }
 
     /// Like [`update`](Self::update), but writes the value, its embeddings and its expiry together.
@@ -52,14 +54,14 @@ impl SharedMemory {
     /// As [`update`](Self::update).
     pub async fn revise<E, F>(
         &self,
-        key: &str,
+        key: impl AsRef<str>,
         strategy: Strategy,
         work: impl FnMut(Option<Vec<u8>>) -> F,
     ) -> Result<Updated, UpdateError<E>>
     where
         F: Future<Output = Result<Revision, E>>,
     {
-        UpdateDriver::new(self, key, strategy, None).run(work, std::convert::identity).await
+        UpdateDriver::new(self, key.as_ref(), strategy, None).run(work, std::convert::identity).await
     }
 
     /// Like [`update`](Self::update), but safe to call again from any process. If a call with this
@@ -70,7 +72,7 @@ impl SharedMemory {
     /// an earlier unknown outcome stays unknown.
     pub async fn update_once<R, E, F>(
         &self,
-        key: &str,
+        key: impl AsRef<str>,
         strategy: Strategy,
         idempotency: Idempotency,
         work: impl FnMut(Option<Vec<u8>>) -> F,
@@ -79,6 +81,6 @@ impl SharedMemory {
         R: Into<Revision>,
         F: Future<Output = Result<R, E>>,
     {
-        UpdateDriver::new(self, key, strategy, Some(idempotency)).run(work, R::into).await
+        UpdateDriver::new(self, key.as_ref(), strategy, Some(idempotency)).run(work, R::into).await
     }
 }

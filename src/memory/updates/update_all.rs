@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::json::encode;
 use super::{Revision, SharedMemory, UpdateError};
 use crate::memory::{Fence, Idempotency};
 use driver::KeysDriver;
@@ -132,11 +133,4 @@ fn convert<A, B, E>(
         Err(source) => Err(UpdateError::Json { key, source }),
     });
     converted.collect()
-}
-
-/// Refuses a value that no later update could decode, such as a NaN, which encodes as `null`.
-fn encode<T: Serialize + DeserializeOwned>(value: &T) -> serde_json::Result<Vec<u8>> {
-    let bytes = serde_json::to_vec(value)?;
-    serde_json::from_slice::<T>(&bytes)?;
-    Ok(bytes)
 }

@@ -257,9 +257,10 @@ impl Parameters {
     }
 }
 
-/// What follows `postgres://` or `postgresql://`.
+/// What follows `postgres://`, `postgresql://` or SQLAlchemy's `postgresql+DRIVER://`.
 pub(super) fn after_scheme(text: &str) -> Option<&str> {
-    text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"))
+    let (scheme, rest) = text.split_once("://")?;
+    matches!(scheme.split('+').next(), Some("postgres" | "postgresql")).then_some(rest)
 }
 
 /// Whether lists of `host`, `hostaddr` and `port` with these lengths describe one list of servers.

@@ -42,7 +42,8 @@ pub struct Election {
 
 impl DistributedLock {
     /// Prepares to take part in, or to observe, the election of this name. Sends no request.
-    pub fn election(&self, name: &str) -> Election {
+    pub fn election(&self, name: impl AsRef<str>) -> Election {
+        let name = name.as_ref();
         let request = self.lock(name).without_max_hold().for_term();
         Election {
             locks: self.clone(),
@@ -80,11 +81,15 @@ impl Election {
     ///
     /// # Errors
     /// As [`candidate`](Self::candidate) and [`Candidate::campaign`].
-    pub async fn lead<T, F>(&self, value: &str, mut work: impl FnMut(Term) -> F) -> Result<T, AcquireError>
+    pub async fn lead<T, F>(
+        &self,
+        value: impl AsRef<str>,
+        mut work: impl FnMut(Term) -> F,
+    ) -> Result<T, AcquireError>
     where
         F: Future<Output = T>,
     {
-        let mut candidate = self.candidate(value)?;
+        let mut candidate = self.candidate(value.as_ref())?;
         loop {
             let term = candidate.campaign().await?;
             if let Ok(done) = term.lease().protect(work(term.clone())).await {
@@ -98,8 +103,8 @@ impl Election {
     ///
     /// # Errors
     /// As [`request`](Self::request).
-    pub fn candidate(&self, value: &str) -> Result<Candidate, ConfigError> {
-        self.request(value).map(Candidate::new)
+    pub fn candidate(&self, value: impl AsRef<str>) -> Result<Candidate, ConfigError> {
+        self.request(value.as_ref()).map(Candidate::new)
     }
 
     /// Returns the request for a single term, for services that hold a

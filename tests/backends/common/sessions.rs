@@ -18,7 +18,7 @@ async fn many_ttls_share_few_sessions(kind: ServiceKind) {
     let mut guards = Vec::new();
     for (index, ttl) in ttls.enumerate() {
         let guard =
-            locks.lock(&format!("n{index}")).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+            locks.lock(format!("n{index}")).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
         let granted = ttl.min(MAX_SESSION);
         assert!(guard.remaining() <= granted * 2 / 3, "{:?} of {ttl:?}", guard.remaining());
         guard.extend(granted).await.expect("the TTL was granted");
@@ -91,7 +91,7 @@ async fn a_session_holds_no_more_paths_than_zookeeper_can_log(kind: ServiceKind)
     let locks = service.locks();
     // Each space takes three bytes of a path.
     let acquire =
-        async |number: usize| locks.lock(&format!("{number}{}x", " ".repeat(1_000))).try_acquire().await;
+        async |number: usize| locks.lock(format!("{number}{}x", " ".repeat(1_000))).try_acquire().await;
     let mut guards = Vec::new();
     let refusal = loop {
         assert!(guards.len() < 700, "2 MiB of paths were accepted");

@@ -4,6 +4,7 @@
 mod fallback;
 mod outcomes;
 mod several_keys;
+mod typed;
 mod values;
 
 use std::convert::Infallible;

@@ -57,7 +57,7 @@ async fn worker(locks: DistributedLock, workload: Arc<Workload>, mut rng: fastra
     while !workload.should_stop.load(Ordering::Relaxed) {
         let index = rng.usize(..LOCKS);
         let stopwatch = Stopwatch::start();
-        let request = locks.lock(&format!("resource/{index}")).auto_extend(true).timeout(SHORT_DEADLINE);
+        let request = locks.lock(format!("resource/{index}")).auto_extend(true).timeout(SHORT_DEADLINE);
         let Ok(guard) = request.acquire().await else {
             workload.unavailable.fetch_add(1, Ordering::Relaxed);
             continue;

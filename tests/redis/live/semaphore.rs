@@ -228,6 +228,6 @@ async fn sizes_and_names_that_cannot_work_are_refused() {
         assert_eq!(error, Some(ConfigError::Permits { given, max: 1_024 }.into()));
     }
     assert_eq!(client.semaphore("", 2).acquire().await.err(), Some(ConfigError::EmptyResource.into()));
-    let long = client.semaphore(&"x".repeat(1_020), 2).try_acquire().await;
+    let long = client.semaphore("x".repeat(1_020), 2).try_acquire().await;
     assert!(matches!(long, Err(AcquireError::Config(ConfigError::LongResource { .. }))), "{long:?}");
 }

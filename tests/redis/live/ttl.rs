@@ -67,7 +67,7 @@ async fn b19_auto_extension_works_with_a_small_ttl_and_refuses_a_tiny_one() {
     // With the smallest valid TTLs, a run succeeds, loses its lease or is too slow. It never panics.
     for millis in [3, 4, 10] {
         let tiny =
-            client.lock(&format!("{NAME}/{millis}")).ttl(ms(millis)).max_attempts(1).run(|_| async {}).await;
+            client.lock(format!("{NAME}/{millis}")).ttl(ms(millis)).max_attempts(1).run(|_| async {}).await;
         let too_slow = matches!(tiny, Err(RunError::Acquire(AcquireError::ValidityExhausted { .. })));
         assert!(tiny.is_ok() || too_slow || matches!(tiny, Err(RunError::Lost { .. })), "{tiny:?}");
     }

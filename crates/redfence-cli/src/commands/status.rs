@@ -77,6 +77,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
     let advice = inspections.advice();
     let availability = inspections.availability();
     let remedy = remedy::of_errors(inspections.iter().filter_map(|node| node.answer.as_ref().err()));
+    let lacks_ttl = inspections.count(|answer| answer.as_ref().is_err_and(NodeError::is_key_without_ttl)) > 0;
     let mut nodes: Vec<_> = inspections.into_iter().map(node_status).collect();
     if locks.backend_name() != "redlock" {
         // Only Redis nodes have an epoch, and so can lack one.
@@ -113,6 +114,11 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
         }
     }
     match lock.state {
+        LockState::NotALock if lacks_ttl => {
+            let what = format!("{:?} holds other data without a TTL", args.resource);
+            let next = "another library may hold this lock without a timeout; wait for its release";
+            Err(Failure::new(Exit::Configuration, what).next(next))
+        }
         LockState::NotALock => {
             let what = format!("{:?} holds other data on too many nodes to reach a quorum", args.resource);
             let next = "use another resource name";

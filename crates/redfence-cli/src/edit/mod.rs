@@ -41,7 +41,7 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
             format!("the filter of {lock_name} cannot edit that file itself"),
         ));
     }
-    let mut request = locks.file(&args.file).ttl(args.ttl).label(&holder::process_label("edit"));
+    let mut request = locks.file(&args.file).ttl(args.ttl).label(holder::process_label("edit"));
     if let Some(timeout) = args.timeout {
         request = request.timeout(timeout);
     }

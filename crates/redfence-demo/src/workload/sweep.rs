@@ -194,7 +194,7 @@ impl Writer {
         while counts.updates == 0 || !self.is_over.load(Ordering::Relaxed) {
             let index = self.rng.usize(..self.keys.len());
             // Nodes never delete a token counter, so every sweep reuses the same few lock names.
-            let memory = self.memory.clone().one_lock(&format!("{LOCK_NAME}/{index}"));
+            let memory = self.memory.clone().one_lock(format!("{LOCK_NAME}/{index}"));
             let stopwatch = Stopwatch::start(&self.clock);
             let update = memory.update(&self.keys[index], self.strategy, |value| async move {
                 let value = parse_counter(&value.unwrap_or_default())?;

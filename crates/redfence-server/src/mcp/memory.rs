@@ -4,20 +4,23 @@ use redfence::memory::{Entry, Fetch, Filter, Page, Query, Read, StoreError};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
-use rmcp::{tool, tool_router};
+use rmcp::service::RequestContext;
+use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::excerpts::{Part, excerpt, fit_page};
 use super::partial_reads::Text;
+use super::progress::wait_for;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{encode_value, with_text};
 use crate::EmbedderError;
 use crate::service::claim_reads::parse_claim_id;
+use crate::service::client::Right;
 use crate::service::content::{Condition, Content};
 use crate::service::embeddings::Computed;
-use crate::service::keys::new_idempotency_key;
+use crate::service::keys::{checked_client_key, new_idempotency_key};
 use crate::service::memory::describe_and_log;
 use crate::service::reads::{ClaimMemory, Recording};
 use crate::service::reservations::Renewer;
@@ -40,6 +43,11 @@ struct ReadValue {
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
     #[serde(default)]
     reserve: bool,
+    /// Seconds to wait, at most 30, until the key has a value, or with `after_version` another version.
+    #[serde(default)]
+    wait_s: u64,
+    /// The version that you know.
+    after_version: Option<u64>,
     #[serde(flatten)]
     part: Part,
 }
@@ -104,9 +112,16 @@ struct Find {
 impl Session {
     /// Read a shared value and its version. Call this just before memory_update.
     #[tool(annotations(read_only_hint = true))]
-    async fn memory_read(&self, Parameters(arguments): Parameters<ReadValue>) -> CallToolResult {
-        let read = self.read(&arguments).await;
-        self.respond(read)
+    async fn memory_read(
+        &self,
+        Parameters(arguments): Parameters<ReadValue>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
+        let read = async {
+            self.await_value(&arguments, &context).await?;
+            self.read(&arguments).await
+        };
+        self.respond(read.await)
     }
 
     /// Replace a shared value that you have read whole, unless it has changed. No lock is needed. To add to it, use
@@ -126,6 +141,29 @@ impl Session {
 }
 
 impl Session {
+    /// If the wait ends in vain, the read that follows shows the unchanged state.
+    async fn await_value(
+        &self,
+        arguments: &ReadValue,
+        context: &RequestContext<RoleServer>,
+    ) -> Result<(), Refusal> {
+        if arguments.wait_s == 0 {
+            return Ok(());
+        }
+        self.client.require(Right::Read, &arguments.key)?;
+        let key = checked_client_key(&arguments.key).map_err(refusal_without_effect)?;
+        let change = async {
+            match arguments.after_version {
+                Some(version) => self.service.memory.changed(key, version).await.map(drop),
+                None => self.service.memory.wait(key).await.map(drop),
+            }
+        };
+        wait_for(context, key, arguments.wait_s, change)
+            .await
+            .unwrap_or(Ok(()))
+            .map_err(refusal_without_effect)
+    }
+
     async fn read(&self, arguments: &ReadValue) -> Result<Value, Refusal> {
         let reader = self.service.reader(&self.client, &arguments.key)?;
         let claimed = self.claim_memory(arguments.claim_id.as_deref())?;

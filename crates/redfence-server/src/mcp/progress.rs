@@ -39,6 +39,19 @@ pub(super) async fn progress(context: &RequestContext<RoleServer>, name: &str) {
     }
 }
 
+/// Reports progress until `event` happens, for at most `wait_s`. Returns `None` if it has not happened by then.
+pub(super) async fn wait_for<T>(
+    context: &RequestContext<RoleServer>,
+    name: &str,
+    wait_s: u64,
+    event: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        happened = tokio::time::timeout(capped_wait(wait_s), event) => happened.ok(),
+        () = progress(context, name) => None,
+    }
+}
+
 /// Reports progress until `work` ends. `work` continues after a cancellation, because dropping it would leave
 /// its outcome unknown.
 pub(super) async fn with_progress<T>(

@@ -7,12 +7,14 @@ use redfence::memory::recipes::{DeadTask, OpenTask, TaskQueue};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
-use rmcp::{tool, tool_router};
+use rmcp::service::RequestContext;
+use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::arguments::rejected;
 use super::excerpts::{Part, fit_page};
+use super::progress::wait_for;
 use super::result::Refusal;
 use super::session::Session;
 use super::tasks::{Named, task_refusal};
@@ -61,6 +63,9 @@ struct List {
 struct ReadPayload {
     #[serde(flatten)]
     named: Named,
+    /// Seconds to wait, at most 30, until the task is completed or dead.
+    #[serde(default)]
+    wait_s: u64,
     #[serde(flatten)]
     part: Part,
 }
@@ -104,8 +109,12 @@ impl Session {
 
     /// Read a task's state, attempts and last error, and its payload unless it is completed. This does not claim it.
     #[tool(annotations(read_only_hint = true))]
-    async fn task_read(&self, Parameters(read): Parameters<ReadPayload>) -> CallToolResult {
-        let task = self.read_task(&read.named).await;
+    async fn task_read(
+        &self,
+        Parameters(read): Parameters<ReadPayload>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
+        let task = self.read_task(&read, &context).await;
         self.respond(task.map(|task| read.part.of(task, "payload")))
     }
 
@@ -131,9 +140,19 @@ impl Session {
 }
 
 impl Session {
-    async fn read_task(&self, named: &Named) -> Result<Value, Refusal> {
-        let (name, task) = named.task()?;
+    async fn read_task(
+        &self,
+        read: &ReadPayload,
+        context: &RequestContext<RoleServer>,
+    ) -> Result<Value, Refusal> {
+        let (name, task) = read.named.task()?;
         let queue = self.service.queue(&self.client, Right::Read, name)?;
+        if read.wait_s > 0 {
+            wait_for(context, &task, read.wait_s, queue.ended(&task))
+                .await
+                .transpose()
+                .map_err(task_refusal)?;
+        }
         let payload = queue.payload(&task).await.map_err(task_refusal)?;
         let mut read = with_text(json!({ "task": task, "state": "unknown" }), "payload", payload.as_deref());
         let Some(status) = queue.status(&task).await.map_err(task_refusal)? else { return Ok(read) };

@@ -60,7 +60,8 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn cancel(&self, task: &str) -> Result<bool, TaskError> {
+    pub async fn cancel(&self, task: impl AsRef<str>) -> Result<bool, TaskError> {
+        let task = task.as_ref();
         Ok(self.call(Request::Cancel { task }, &[]).await?.0 == Outcome::Done)
     }
 

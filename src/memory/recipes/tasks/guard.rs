@@ -69,11 +69,15 @@ impl TaskQueue {
     /// # Errors
     /// [`TaskError::Memory`] if the store fails, or if `ttl` is not between 4 ms and 24 days.
     /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
-    pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
+    pub async fn acquire(
+        &self,
+        holder: impl AsRef<str>,
+        ttl: Duration,
+    ) -> Result<Option<ClaimGuard>, TaskError> {
         let ttl = checked_ttl(ttl)?;
         let sent_at = self.memory.clock.now();
         let Some(Claimed { claim, attempt, waited, .. }) =
-            self.claim_in_detail(holder, ttl.as_duration()).await?
+            self.claim_in_detail(holder.as_ref(), ttl.as_duration()).await?
         else {
             return Ok(None);
         };

@@ -113,9 +113,14 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn payload(&self, task: &str) -> Result<Option<Vec<u8>>, TaskError> {
+    pub async fn payload(&self, task: impl AsRef<str>) -> Result<Option<Vec<u8>>, TaskError> {
         self.prepare().await?;
-        Ok(self.load(task).await?.0.filter(|record| record.index != Index::Done).map(|record| record.payload))
+        Ok(self
+            .load(task.as_ref())
+            .await?
+            .0
+            .filter(|record| record.index != Index::Done)
+            .map(|record| record.payload))
     }
 }
 

@@ -235,7 +235,8 @@ impl TaskError {
 
 impl TaskQueue {
     /// Returns a handle to the queue `name`.
-    pub fn new(memory: SharedMemory, name: &str) -> Self {
+    pub fn new(memory: SharedMemory, name: impl AsRef<str>) -> Self {
+        let name = name.as_ref();
         // With the length in front, no queue's prefix is the beginning of another's.
         let prefix = format!("{RESERVED}tasks/{}:{name}/", name.len());
         let max_hold = Duration::from_hours(24);
@@ -267,15 +268,21 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn add(&self, task: &str, payload: &[u8]) -> Result<bool, TaskError> {
-        self.add_after(task, payload, Duration::ZERO).await
+    pub async fn add(&self, task: impl AsRef<str>, payload: &[u8]) -> Result<bool, TaskError> {
+        self.add_after(task.as_ref(), payload, Duration::ZERO).await
     }
 
     /// Like [`add`](Self::add), for a task that can be claimed only after `delay`.
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn add_after(&self, task: &str, payload: &[u8], delay: Duration) -> Result<bool, TaskError> {
+    pub async fn add_after(
+        &self,
+        task: impl AsRef<str>,
+        payload: &[u8],
+        delay: Duration,
+    ) -> Result<bool, TaskError> {
+        let task = task.as_ref();
         let request = Request::Add { task, max_attempts: self.max_attempts, delay };
         let added = self.call(request, payload).await?.0 == Outcome::Done;
         if !added {
@@ -293,8 +300,8 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn claim(&self, holder: &str, lease: Duration) -> Result<Option<Claim>, TaskError> {
-        Ok(self.claim_timed(holder, lease).await?.map(|(claim, _)| claim))
+    pub async fn claim(&self, holder: impl AsRef<str>, lease: Duration) -> Result<Option<Claim>, TaskError> {
+        Ok(self.claim_timed(holder.as_ref(), lease).await?.map(|(claim, _)| claim))
     }
 
     /// Completes a task. Its payload is deleted; its name is kept until it is purged.
@@ -383,7 +390,8 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn retry(&self, task: &str) -> Result<bool, TaskError> {
+    pub async fn retry(&self, task: impl AsRef<str>) -> Result<bool, TaskError> {
+        let task = task.as_ref();
         Ok(self.call(Request::Retry { task }, &[]).await?.0 == Outcome::Done)
     }
 

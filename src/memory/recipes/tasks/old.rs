@@ -69,7 +69,7 @@ impl TaskQueue {
         let (Some(move_marker), _) = read(&self.memory, &move_marker_key(key)).await? else {
             return Ok(false);
         };
-        let other = Self::new(self.memory.clone(), &String::from_utf8_lossy(&move_marker));
+        let other = Self::new(self.memory.clone(), String::from_utf8_lossy(&move_marker));
         match key.strip_prefix(&other.old_key("")) {
             Some(task) if other.name != self.name => Ok(other.load(task).await?.0.is_some()),
             _ => Ok(false),

@@ -64,7 +64,8 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn status(&self, task: &str) -> Result<Option<TaskStatus>, TaskError> {
+    pub async fn status(&self, task: impl AsRef<str>) -> Result<Option<TaskStatus>, TaskError> {
+        let task = task.as_ref();
         self.prepare().await?;
         let (Some(record), _) = self.load(task).await? else { return Ok(None) };
         let now = self.now();
@@ -75,5 +76,22 @@ impl TaskQueue {
             since: record.since(now),
             state: OpenTask::of(task, record, now).map_or(ended, |open| open.state()),
         }))
+    }
+
+    /// Waits until a task is completed or dead, and returns its status. Returns `None` at once, like
+    /// [`status`](Self::status), if there is no such task. It pauses like [`SharedMemory::wait`](crate::memory::SharedMemory::wait).
+    ///
+    /// # Errors
+    /// [`TaskError::Memory`] if the store fails.
+    pub async fn ended(&self, task: impl AsRef<str>) -> Result<Option<TaskStatus>, TaskError> {
+        let task = task.as_ref();
+        let begun = self.memory.clock.now();
+        loop {
+            let Some(status) = self.status(task).await? else { return Ok(None) };
+            if matches!(status.state, TaskState::Completed | TaskState::Dead) {
+                return Ok(Some(status));
+            }
+            self.memory.pause_in_wait(begun).await;
+        }
     }
 }

@@ -64,7 +64,7 @@ async fn a_task_that_is_added_again_has_all_its_attempts() {
 async fn purged_tasks_leave_a_bounded_number_of_keys() {
     let store = FaultyStore::new();
     for round in 0..6 {
-        let queue = TaskQueue::new(store.memory(true), &round.to_string());
+        let queue = TaskQueue::new(store.memory(true), round.to_string());
         for task in 0..100 {
             queue.add(&task.to_string(), b"").await.unwrap();
             queue.complete(&claim(&queue).await).await.unwrap();

@@ -30,9 +30,12 @@ use crate::service::write::WriteOutcome;
 pub(super) struct NewTransaction {
     /// The version of each of 1 to 1,000 keys; 0 if it was never written.
     expected: BTreeMap<String, u64>,
-    /// New values for keys of `expected`. They keep their embeddings and expiry.
+    /// New values for keys of `expected`. They keep their expiry, and by default their embeddings.
     #[serde(default)]
     set: BTreeMap<String, Blob>,
+    /// New embeddings for keys of `set`.
+    #[serde(default)]
+    embeddings: BTreeMap<String, Vec<Vec<f32>>>,
     /// Keys of `expected` whose values are deleted.
     #[serde(default)]
     remove: BTreeSet<String>,
@@ -69,18 +72,21 @@ pub(super) async fn commit(
     State(server): StateExtractor,
     client: Client,
     headers: HeaderMap,
-    Json(NewTransaction { expected, set, remove, attempt }): Json<NewTransaction>,
+    Json(NewTransaction { expected, set, embeddings, remove, attempt }): Json<NewTransaction>,
 ) -> Result<Response, Problem> {
     conditions::refuse_all(&headers)?;
     if headers.contains_key(READ_VERSION_HEADER) {
         return Err(Problem::invalid("Redfence-Read-Version: give the versions in expected instead"));
     }
     expected.keys().try_for_each(|key| client.require(Right::Write, key))?;
+    if let Some(key) = embeddings.keys().find(|key| !set.contains_key(*key)) {
+        return Err(Problem::invalid(format_args!("set: give the value of {key:?} with its embeddings")));
+    }
     let mut values: Vec<_> = remove.into_iter().map(|key| (key, None)).collect();
     for (key, value) in set {
         values.push((key, Some(Vec::try_from(value)?)));
     }
-    let changes = changes(&expected, &values)?;
+    let changes = changes(&expected, &values, &embeddings)?;
     let claimed = server.claim_memory(&client, &headers)?;
     let name = idempotency_key(&headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
     let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
@@ -118,6 +124,7 @@ pub(super) async fn commit(
 fn changes<'a>(
     expected: &'a BTreeMap<String, u64>,
     values: &'a [(String, Option<Vec<u8>>)],
+    embeddings: &'a BTreeMap<String, Vec<Vec<f32>>>,
 ) -> Result<BTreeMap<&'a str, KeyChange<'a>>, Problem> {
     let checks =
         expected.iter().map(|(key, &expected)| (key.as_str(), KeyChange { expected, content: None }));
@@ -126,7 +133,8 @@ fn changes<'a>(
         let Some(change) = changes.get_mut(key.as_str()) else {
             return Err(Problem::invalid(format_args!("expected: give the version of {key:?} too")));
         };
-        if change.content.replace(Content { value: value.as_deref(), ..Content::default() }).is_some() {
+        let embeddings = embeddings.get(key).map(Vec::as_slice);
+        if change.content.replace(Content { value: value.as_deref(), embeddings, ttl_ms: None }).is_some() {
             return Err(Problem::invalid(format_args!("{key:?} is in both set and remove")));
         }
     }
