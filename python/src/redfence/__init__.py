@@ -48,6 +48,7 @@ from .errors import (
     Unavailable,
     Unknown,
     Unsupported,
+    WrongType,
 )
 from .server import Server
 
@@ -107,6 +108,7 @@ __all__ = [
     "Unavailable",
     "Unknown",
     "Unsupported",
+    "WrongType",
     "local",
     "local_async",
     "path_name",

@@ -25,6 +25,7 @@ __all__ = [
     "Unavailable",
     "Unknown",
     "Unsupported",
+    "WrongType",
 ]
 
 
@@ -55,7 +56,7 @@ class Busy(RedfenceError):
 
 
 class AlreadyHeld(Busy):
-    """The calling thread or task holds the lock itself. Use its lease, or release it first."""
+    """The calling thread or task holds the lock itself, or a task that its wait would stop. Waiting does not help."""
 
 
 class LeaseLost(RedfenceError):
@@ -140,6 +141,10 @@ class PermitsMismatch(Rejected):
 
 class Unsupported(Rejected):
     """The server, its store or the platform lacks this feature, or the server is too old."""
+
+
+class WrongType(Rejected, ValueError):
+    """A value does not fit the type of a typed view, or the type would lose a part of it. Nothing was written."""
 
 
 class _Misconfigured(Rejected, Unavailable):

@@ -17,12 +17,15 @@ from pathlib import Path
 from ._runtime.fork import in_forked_child, this_process
 from ._servers.server_log import repeat_warnings
 from ._servers.settings import Nodes, Settings
-from .errors import RedfenceError
+from .errors import RedfenceError, Rejected
 
 PROGRAM_ADVICE = (
     "the program redfence must have the release of this package, so reinstall the package, or upgrade the program "
     "in REDFENCE_BIN or on the PATH"
 )
+
+# The program's exit codes for wrong arguments and for a wrong configuration.
+PERMANENT_EXITS = (2, 78)
 
 _running: set[Server] = set()
 
@@ -120,10 +123,10 @@ class Server:
         self.url = self._process.stdout.readline().decode().strip()
         """For `Client`, also in other processes of this user."""
         if not self.url:
-            self._process.wait()
+            kind = Rejected if self._process.wait() in PERMANENT_EXITS else RedfenceError
             said = messages.read_text(errors="replace").strip()
             self.stop()
-            raise RedfenceError(f"redfence serve did not start: {said}")
+            raise kind(f"redfence serve did not start: {said}")
         if token:
             self.url = self.url.replace("://", f"://:{token}@", 1)
         repeat_warnings(messages.read_text(errors="replace"))

@@ -7,14 +7,14 @@ from typing import Any
 
 from .._http.exchange import TIMEOUT, Response
 from .._leases.grant import Wanted
-from .._leases.nesting import Nesting
+from .._leases.nesting import Nesting, stops_holder
 from .._leases.tenure import lease_path
 from .._memory.losses import combined, first_loss
 from .._runtime.deadline import DRIFT_ALLOWANCE, now
 from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot
 from .transport import AsyncTransport
-from .waiting import sleep
+from .waiting import sleep, stopped_loop
 
 log = logging.getLogger("redfence")
 
@@ -22,10 +22,12 @@ log = logging.getLogger("redfence")
 async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting]) -> tuple[float, Response]:
     """Repeats the request until it is granted or the wait is over. Returns when it was sent, and its response."""
     withdraw = transport.heartbeats.get().withdraw
+    loop = stopped_loop()
     warned = False
     while True:
         # A nested call still asks once: the outer lease may have been lost without notice.
-        nested = any(map(Nesting.is_deadlock, names))
+        stopped = [name for name in names if name.waits_for_task_of(loop)] if loop else []
+        nested = bool(stopped) or any(map(Nesting.is_deadlock, names))
         admission, may_wait = acquire_slot(transport.endpoint, names[0].resource)
         queued = now()
         try:
@@ -41,6 +43,8 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
                 raise combined(loss, error, wanted.leases) from error
             has_answered = transport.endpoint.last_answer is not None
             pause = wanted.pause_after(error, has_answered or wanted.awaits_server)
+            if isinstance(error, Busy) and stopped and pause is not None:
+                raise stops_holder(stopped[0].resource, error.problem) from None
             if isinstance(error, Busy) and (pause is None or nested):
                 for name in names:
                     if (pause is None or name.is_deadlock()) and (own := name.explain(error)):

@@ -9,13 +9,15 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from .._runtime.deadline import now
+from .._runtime.shared_object import SharedObject
 from .._files.content import Format
+from .._leases.arguments import explains_arguments
 from .._memory.fencing import Leases
 from ..errors import NoQuorum, Rejected
 from ..server import PROGRAM_ADVICE, Server
 from .budgets import AsyncBudget
 from .election import AsyncElection
-from .entering import covers_caller
+from .entering import covers_caller, enterable
 from .files import AsyncFileUpdate
 from .leases import AsyncHandover, AsyncLease, AsyncLock, AsyncLocks, AsyncReadWriteLock, AsyncSemaphore
 from .memory import AsyncMemory, json_memory
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
     from .._servers.shared import SharedServer
 
 
-class AsyncBaseClient:
+class AsyncBaseClient(SharedObject):
     """One form of the client. `_clients` ties it to the other."""
 
     def __init__(
@@ -77,6 +79,7 @@ class AsyncBaseClient:
         """The server: another process can use it too."""
         return self.transport.url
 
+    @explains_arguments
     def lock(
         self,
         resource: str,
@@ -100,6 +103,7 @@ class AsyncBaseClient:
         """
         return AsyncLock(self, resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
 
+    @explains_arguments
     def semaphore(
         self,
         resource: str,
@@ -121,6 +125,7 @@ class AsyncBaseClient:
         terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return AsyncSemaphore(self, resource, permits=permits, renew=renew, **terms)
 
+    @explains_arguments
     def read_lock(
         self,
         resource: str,
@@ -136,6 +141,7 @@ class AsyncBaseClient:
         terms = {"wait": wait, "ttl": ttl, "note": note, "max_hold": max_hold, "min_hold": min_hold}
         return AsyncReadWriteLock(self, resource, mode="read", renew=renew, **terms)
 
+    @explains_arguments
     def write_lock(
         self,
         resource: str,
@@ -155,6 +161,7 @@ class AsyncBaseClient:
         """The leader election of this name. If a leader's process dies, the next one starts after `ttl` seconds."""
         return AsyncElection(self, name, ttl)
 
+    @explains_arguments
     def lock_in_order(
         self,
         resources: Iterable[str],
@@ -178,7 +185,9 @@ class AsyncBaseClient:
         """
         return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold)
 
+    @enterable
     @covers_caller
+    @explains_arguments
     async def acquire(
         self,
         resource: str,
@@ -191,7 +200,7 @@ class AsyncBaseClient:
         renew: bool = True,
         expire_if_dropped: bool = False,
     ) -> AsyncLease:
-        """A lock that is extended until you release it. Prefer `lock`.
+        """A lock that is extended until you release it, or until a `with` block around the lease ends. Prefer `lock`.
 
         It stays held after its thread or task has ended, even if nothing refers to it. With `expire_if_dropped`,
         such a lease is left to expire instead.
@@ -200,6 +209,7 @@ class AsyncBaseClient:
         return await lock.acquire(expire_if_dropped=expire_if_dropped)
 
     @covers_caller
+    @explains_arguments
     async def try_acquire(
         self,
         resource: str,

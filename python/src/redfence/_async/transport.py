@@ -15,6 +15,7 @@ from .._http.endpoint import Endpoint
 from .._http.exchange import TIMEOUT, Exchange, Response
 from .._memory.fencing import Leases
 from .._runtime.fork import PerProcess
+from .._runtime.shared_object import SharedObject
 from .._leases.heartbeats import Heartbeats
 from .._memory.losses import combined, first_loss
 from .._http.outcomes import Mutation
@@ -37,6 +38,9 @@ def path(*parts: str) -> str:
     """A path with these names, which may contain any character."""
     if "" in parts:
         raise Rejected("a name must not be empty")
+    for part in parts:
+        if not isinstance(part, str):
+            raise TypeError(f"a key or a name must be a str, not a {type(part).__name__}")
     return "/v1/" + "/".join([part.replace(".", "%2E") if part in (".", "..") else quote(part, "") for part in parts])
 
 
@@ -50,7 +54,7 @@ def _user_agent(name: str) -> str:
     return quote(name[:200], safe="/:@", errors="replace")
 
 
-class AsyncTransport:
+class AsyncTransport(SharedObject):
     """One server, over HTTP or a Unix socket."""
 
     def __init__(self, url: str | None, token: str | None, verify: Any) -> None:

@@ -141,9 +141,8 @@ class AsyncTurn:
         with suppress(RuntimeError, OSError):
             heartbeats.give_up(list(self.held.paths.values()), self.held.headers)
 
-    def _add(self, key: str | bytes) -> None:
-        name = key.decode(errors="replace") if isinstance(key, bytes) else key
-        self.held.paths[name] = path("turns", name)
+    def _add(self, key: str) -> None:
+        self.held.paths[key] = path("turns", key)
 
     async def _wait(self, key: str, send: Callable[[dict[str, str]], Awaitable[T]], until: float) -> T:
         """Repeats `send` until it gets its turn. Raises `Busy` at that time, or once the caller's wait is over."""

@@ -15,9 +15,14 @@ from .._leases.tenure import VOLUNTARY
 from .._runtime.deadline import now
 from .._runtime.threads import in_own_thread
 
-__all__ = ["AsyncBlock", "AsyncWaitable", "cancellations", "complete", "run_blocking", "sleep"]
+__all__ = ["AsyncBlock", "AsyncWaitable", "cancellations", "complete", "run_blocking", "sleep", "stopped_loop"]
 
 run_blocking = in_own_thread
+
+
+def stopped_loop() -> asyncio.AbstractEventLoop | None:
+    """The event loop that cannot run while the caller waits. A task's wait stops none."""
+    return None
 
 
 def cancellations() -> int:

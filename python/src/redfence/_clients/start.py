@@ -29,8 +29,8 @@ def shared(
     data is in `directory`, by default `~/.local/share/redfence/NAME`, which must be on a local file system.
     `redfence --shared NAME` gives MCP agents and shell commands the same locks and memory.
 
-    For several machines, pass `nodes` (one or more Redis URLs) and `store` (`redis://` or `postgres://`), or set
-    REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. A `postgres://` URL in REDFENCE_BACKEND is also the
+    For several machines, pass `nodes` (Redis URLs, or that of another back end) and `store` (`redis://` or
+    `postgres://`), or set REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. A PostgreSQL back end is also the
     default store. If REDFENCE_URL is set and neither `directory`, `nodes` nor `store` is passed, that server is
     used. In both cases `name` separates neither keys nor locks, so passing one emits `SharingWarning`. On Redis,
     a REDFENCE_NAMESPACE that contains the name, such as `NAME:`, separates them and ends the warning.
@@ -86,7 +86,7 @@ def _private(nodes: Nodes | None, store: str | None, restart: bool, use_environm
     if use_environment and os.environ.get("REDFENCE_URL") and not (settings.has_locks or settings.store):
         message = "local() starts a private server; to use the one in REDFENCE_URL, call redfence.shared()"
         warnings.warn(message, SharingWarning, stacklevel=3)
-    nodes = settings.nodes if nodes else None
+    nodes = (settings.backend or settings.nodes) if nodes else None
     return Server(nodes=nodes, store=store, restart_after_total_loss=restart, use_environment=use_environment)
 
 

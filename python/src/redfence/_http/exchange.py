@@ -17,7 +17,7 @@ from typing import Any, Literal
 import httptools
 
 from .._runtime.deadline import now
-from ..errors import RedfenceError, Unavailable, Unknown, Unsupported, _Misconfigured, from_answer
+from ..errors import RedfenceError, Rejected, Unavailable, Unknown, Unsupported, _Misconfigured, from_answer
 from .endpoint import Address, Endpoint
 
 # How long a connection may be silent, in addition to the time that the server waits for a lock.
@@ -148,6 +148,9 @@ class Exchange:
             error = Unsupported(f"{error}. {advice}", error.problem)
         if error.problem.get("code") == "no_such_call" and self._endpoint.upgrade_advice:
             return Unsupported(f"{error}; {self._endpoint.upgrade_advice}", error.problem)
+        if type(error) is Rejected and "unknown field `" in str(error):
+            advice = self._endpoint.upgrade_advice or "upgrade the server"
+            return Unsupported(f"the server is older than this client, and lacks this feature ({error}); {advice}")
         kept = response.headers.get("redfence-idempotency-ms", "")
         if kept.isdecimal():
             error._receipt_seconds = int(kept) / 1000

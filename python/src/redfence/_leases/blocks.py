@@ -45,6 +45,11 @@ class OpenBlocks(Generic[T]):
             return value
         raise RuntimeError("the lock was exited without having been entered")
 
+    def own(self) -> list[T]:
+        """The values of the blocks that the calling thread or task has entered, oldest first."""
+        worker = current_worker()
+        return [value for caller, value in self._open.copy().items() if caller.worker is worker]
+
     def abort(self) -> T | None:
         """Closes the block of the calling frame, if an interrupted `enter` or `exit` has left one."""
         frame = block_frame()
@@ -74,3 +79,8 @@ def current_worker() -> asyncio.Task[Any] | threading.Thread:
     """The running task, or else the running thread."""
     loop = asyncio._get_running_loop()
     return (asyncio.current_task(loop) if loop else None) or threading.current_thread()
+
+
+def is_other_task_of(loop: asyncio.AbstractEventLoop, worker: object) -> bool:
+    """Whether this is a task of the running loop, but not the caller."""
+    return isinstance(worker, asyncio.Future) and worker.get_loop() is loop and worker is not current_worker()

@@ -19,13 +19,25 @@ def locking(function: F, blocking: AbstractContextManager[Any], asynchronous: Ab
     def call(*args: Any, **kwargs: Any) -> Any:
         with blocking:
             result = function(*args, **kwargs)
-        if inspect.iscoroutine(result):
-            result.close()
-            raise TypeError("the returned coroutine would run without the lock; decorate the async def directly")
+        refuse_deferred(result)
         return result
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         async with asynchronous:
-            return await function(*args, **kwargs)
+            result = await function(*args, **kwargs)
+        refuse_deferred(result)
+        return result
 
     return cast(F, functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call))
+
+
+def refuse_deferred(result: object) -> None:
+    """Refuses the result of a locked function if it would do its work only after the release."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the returned coroutine would run without the lock; decorate the async def directly")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(
+            "the returned generator would run without the lock; return a list, or take the lock in a with block "
+            "inside the generator"
+        )

@@ -59,13 +59,18 @@ class Tenure:
         self.mode: str | None = None
         self.bounded = False
         self.group: set[weakref.ref[Tenure]] | None = None
-        """This and the three attributes above serve `Nesting`."""
+        self.loop_group: set[weakref.ref[Tenure]] | None = None
+        """This and the four attributes above serve `Nesting`."""
         self.reason: str | None = None
         self.listeners: list[Callable[[], object]] = []
         """Called at least once when the lease ends, from any thread."""
         self.writes: list[None] = []
         """One element for each write in flight. Cancelling one would leave its outcome unknown."""
         self.worker = weakref.ref(current_worker())
+        self.caller: weakref.ref[Any] = self.worker
+        """The thread or task that has asked for the lease. `asyncio.wait_for` can run that call in another."""
+        self.pinned: Any = None
+        """The lease, while `caller` can release it through its lock object without having kept it."""
         self._lease = weakref.ref(lease)
 
     def keep(self, until: float, ttl_ms: int) -> None:
@@ -100,8 +105,11 @@ class Tenure:
         """Ends the lease. The first reason is kept."""
         self.reason = self.reason or reason
         # A program often keeps a released lease in a variable while it acquires the next.
-        if self.group is not None and reason in VOLUNTARY and not self.has_open_block:
-            self.group.discard(weakref.ref(self))
+        if reason in VOLUNTARY and not self.has_open_block:
+            self.pinned = None
+            for group in (self.group, self.loop_group):
+                if group is not None:
+                    group.discard(weakref.ref(self))
         for listener in self.listeners.copy():
             listener()
 
@@ -113,13 +121,9 @@ class Tenure:
 
     def orphaned(self) -> bool:
         """Whether nothing refers to the lease, and the thread or task that acquired it has ended."""
-        worker = self.worker()
-        if self._lease() is not None:
-            return False
-        if isinstance(worker, threading.Thread):
-            # Other threads can go on working under a lock that the main thread took for the process.
-            return worker is not threading.main_thread() and not worker.is_alive()
-        return not isinstance(worker, asyncio.Future) or worker.done() or _is_stranded(worker)
+        if has_ended(self.caller()):
+            self.pinned = None
+        return self._lease() is None and has_ended(self.worker())
 
     def abandoned(self) -> bool:
         """Whether renewal must stop without a release.
@@ -147,6 +151,14 @@ def deferring_losses(tenures: Sequence[Tenure]) -> Iterator[None]:
         for tenure in tenures:
             if tenure.reason is not None:
                 tenure.end(tenure.reason)
+
+
+def has_ended(worker: object) -> bool:
+    """Whether a thread or task can run no more. `None` stands for one that was collected."""
+    if isinstance(worker, threading.Thread):
+        # Other threads can go on working under a lock that the main thread took for the process.
+        return worker is not threading.main_thread() and not worker.is_alive()
+    return not isinstance(worker, asyncio.Future) or worker.done() or _is_stranded(worker)
 
 
 def _is_stranded(task: asyncio.Future[Any]) -> bool:

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from typing import Any, SupportsFloat
 
 from .._leases.grant import milliseconds
-from ..errors import Rejected
+from ..errors import Rejected, WrongType
+from .schema import is_model, schema_of_class
 
 Vector = Iterable[SupportsFloat]
 Embedding = Vector | Iterable[Vector]
@@ -22,13 +23,30 @@ Embedding = Vector | Iterable[Vector]
 _NUMBER_AS_KEY = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)": ')
 
 
+def _plain(value: Any) -> Any:
+    """A model as dicts and lists."""
+    name = type(value).__name__
+    if not is_model(value):
+        raise TypeError(
+            f"Object of type {name} is not JSON serializable; convert it, or store it in a pydantic model or "
+            "through memory.of(...)"
+        )
+    try:
+        return json.loads(schema_of_class(value.__class__).dump(value))
+    except ValueError as error:
+        raise WrongType(f"this {name} could not be read back from JSON: {error}") from error
+
+
+_to_json = json.JSONEncoder(default=_plain).encode
+
+
 def encoded(value: Any) -> bytes:
-    """A value as JSON.
+    """A value as JSON. It can be, or contain, a pydantic model or a dataclass.
 
     Python writes NaN and infinity as words that JSON lacks, so filters miss an object that contains one.
     They match only objects, so other values need no warning.
     """
-    text = json.dumps(value)
+    text = _to_json(value)
     if isinstance(value, dict) and ("NaN" in text or "Infinity" in text):
         json.loads(text, parse_constant=_warn_once)
     if isinstance(value, (dict, list, tuple)) and _NUMBER_AS_KEY.search(text):
@@ -76,13 +94,18 @@ def vector(numbers: Any) -> list[float]:
     return list(map(float, numbers))
 
 
+def vectors(embedding: Embedding) -> list[list[float]]:
+    """One vector or several, as a list of them in JSON."""
+    rows = _listed(embedding)
+    is_single = rows and not isinstance(rows[0], Iterable)
+    return [vector(row) for row in ([rows] if is_single else rows)]
+
+
 def attributes(embedding: Embedding | None, ttl: float | None) -> dict[str, Any]:
     """The optional fields of a write."""
     fields: dict[str, Any] = {}
     if embedding is not None:
-        rows = _listed(embedding)
-        single = rows and not isinstance(rows[0], Iterable)
-        fields["embeddings"] = [vector(row) for row in ([rows] if single else rows)]
+        fields["embeddings"] = vectors(embedding)
     if ttl is not None:
         fields["ttl_ms"] = None if ttl == math.inf else milliseconds("ttl", ttl)
         if fields["ttl_ms"] == 0:

@@ -17,7 +17,7 @@ class Patience:
     """The remainder of an explicit `wait`. Time in the caller's function does not count."""
 
     def __init__(self, wait: float | None) -> None:
-        self.left = math.inf if wait is None or isinstance(wait, DefaultWait) else max(0.0, wait)
+        self.left = math.inf if wait is None or isinstance(wait, DefaultWait) else wait
 
     @contextmanager
     def waiting(self) -> Iterator[None]:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Any
 
-from .._leases.blocks import current_worker
+from .._leases.blocks import current_worker, is_other_task_of
 
-_held: list[tuple[object, str, object]] = []
+# A transport, a key, and a thread or task.
+_held: list[tuple[Any, str, object]] = []
 
 # One element for each enclosing function. A task that a function starts shares the list, and so sees it end.
 _awaited: ContextVar[list[None] | None] = ContextVar("redfence_awaited", default=None)
@@ -46,3 +49,11 @@ def is_awaited() -> bool:
 def is_own(transport: object, key: str) -> bool:
     """Whether the current thread or task is within the function of a locked update of the key."""
     return (transport, key, current_worker()) in _held
+
+
+def is_held_by_other_task(url: str, key: str, loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether another task of this event loop is within the function of a locked update of the key."""
+    for transport, held, worker in _held.copy():
+        if held == key and transport.url == url and is_other_task_of(loop, worker):
+            return True
+    return False

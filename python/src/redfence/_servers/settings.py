@@ -12,8 +12,10 @@ from ..errors import Rejected, SharingWarning
 
 Nodes = str | Iterable[str]
 
-# A URL, or libpq's key=value form.
-_POSTGRES = re.compile(r"postgres(ql)?:|[a-z_]+\s*=")
+# A URL, which may name a driver as in SQLAlchemy, or libpq's key=value form.
+_POSTGRES = re.compile(r"(?i:postgres(ql)?(\+\w+)?:)|[a-z_]+\s*=")
+
+_REPLICATED = re.compile(r"(etcds?|zookeeper)://", re.IGNORECASE)
 
 
 @dataclass(frozen=True, repr=False)
@@ -38,9 +40,18 @@ class Settings:
         given = [nodes or ""] if nodes is None or isinstance(nodes, str) else list(nodes)
         if not given or not all(isinstance(url, str) for url in given):
             raise Rejected('nodes must be a URL or a non-empty list of URLs, such as ["redis://HOST:6379"]')
-        text = ",".join(given)
-        backend = "" if text else variable("REDFENCE_BACKEND")
-        urls = tuple(url for url in re.split(r"[,\s]+", text or variable("REDFENCE_NODES")) if url)
+        if store is not None and not isinstance(store, str):
+            raise Rejected(f"store must be a URL as a str, not a {type(store).__name__}")
+        text = ",".join(given).strip()
+        if not text:
+            backend = variable("REDFENCE_BACKEND")
+            text = variable("REDFENCE_NODES")
+        elif _POSTGRES.match(text) or _REPLICATED.match(text):
+            backend = text
+            text = ""
+        else:
+            backend = ""
+        urls = tuple(url for url in re.split(r"[,\s]+", text) if url)
         database = backend if _POSTGRES.match(backend) else ""
         store = store or variable("REDFENCE_STORE") or database
         return cls(urls, backend, store, restart_after_total_loss, use_environment)

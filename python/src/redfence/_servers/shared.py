@@ -22,11 +22,9 @@ from typing import Any
 
 from .._runtime.deadline import now
 from ..errors import RedfenceError, Rejected, Unavailable, Unsupported, _Misconfigured
-from ..server import PROGRAM_ADVICE, binary
+from ..server import PERMANENT_EXITS, PROGRAM_ADVICE, binary
 from .server_log import repeat_warnings
 from .settings import Settings
-
-EXIT_CONFIGURATION = 78
 
 # The first release whose shared server this client can use.
 OLDEST_SERVER = "0.9.0"
@@ -142,7 +140,7 @@ class SharedServer:
         if "unrecognized subcommand 'attach'" in said:
             return Unsupported(f"{self._command[0]} is older than {OLDEST_SERVER}; {PROGRAM_ADVICE}")
         message = said or f"{self._command[0]} attach ended without an answer"
-        if exit_code != EXIT_CONFIGURATION:
+        if exit_code not in PERMANENT_EXITS:
             return Unavailable(message)
         # Only its message tells the refusal of an old server from other errors of the configuration.
         if " is too old (" in said:

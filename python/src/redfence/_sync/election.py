@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 from .._http.exchange import TIMEOUT
-from .._leases.decorator import F, locking
+from .._leases.arguments import explains_arguments
+from .._leases.decorator import F, locking, refuse_deferred
 from .._leases.leader import Leader
 from .._leases.tenure import VOLUNTARY
 from .._runtime.deadline import now
@@ -54,6 +55,7 @@ class Election:
         self._name = name
         self._ttl = ttl
 
+    @explains_arguments
     def campaign(self, value: str = "", *, wait: float | None = None) -> Campaign:
         """One term for a `with` block, whose end resigns. Raises `Busy` if it is not elected within `wait` seconds.
 
@@ -92,6 +94,7 @@ class Election:
                     if inspect.iscoroutine(result):
                         result.close()
                         raise TypeError("the returned coroutine would run after the term; use the asynchronous client")
+                    refuse_deferred(result)
                     return result
             except RedfenceError as error:
                 is_lost = term.lost_reason not in (*VOLUNTARY, "forked")

@@ -9,7 +9,7 @@ from copy import deepcopy
 from typing import Any, TypeVar
 
 from .._http import outcomes
-from .._memory.entries import refuse_erasure
+from .._memory.entries import refuse_erasure, vectors
 from .._memory.fencing import Leases, under
 from ..errors import Conflict, Rejected, to_blob
 from .transport import TurnHeaders, path
@@ -46,6 +46,7 @@ class KeysUpdate(Update[T]):
         self._result: dict[str, Any] = {}
         # `None` if the function has failed on values that are outdated.
         self._blobs: dict[str, Any] | None = None
+        self._embeddings: dict[str, Any] = {}
 
     def apply(self) -> dict[str, Any]:
         """Applies the update, and returns the values."""
@@ -81,9 +82,17 @@ class KeysUpdate(Update[T]):
             if key not in old:
                 raise Rejected(f"the function returned {key!r}, which is not a key of this update")
             refuse_erasure(key, old[key], value)
+            if (content := items[key].content) is not None:
+                self.values._encoding.check_rewrite(key, content)
         # A function that returns its whole argument must not create the missing keys.
         written = {key: value for key, value in new.items() if value is not None or items[key].exists}
-        self._blobs = {key: to_blob(self.values._dump(value)) for key, value in written.items()}
+        blobs = {key: to_blob(self.values._encoding.dump(key, value)) for key, value in written.items()}
+        self._embeddings = {}
+        if self.values._embed is not None:
+            for key, value in written.items():
+                embedding: Any = self.values._embed(value)
+                self._embeddings[key] = vectors(embedding)
+        self._blobs = blobs
         self._result = {**old, **new}
 
     def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
@@ -91,6 +100,8 @@ class KeysUpdate(Update[T]):
             return False
         # A refusal holds for good, but only for its attempt.
         body = {"expected": versions, "set": self._blobs, "attempt": jitter.getrandbits(53)}
+        if self._embeddings:
+            body["embeddings"] = self._embeddings
         mutation = outcomes.write(self._idempotency_key, None)
         with under(leases, writing=True) as headers:
             written = self._send(leases, json=body, mutation=mutation, headers=headers, in_turn=in_turn)

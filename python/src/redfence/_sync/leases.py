@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import logging
 import re
+import weakref
 from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Iterable
@@ -13,7 +14,9 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Any
 
-from .._leases.blocks import OpenBlocks
+from .._leases.acquired import Acquired
+from .._leases.arguments import check_name, check_wait, explains_arguments
+from .._leases.blocks import OpenBlocks, current_worker
 from .._runtime.deadline import now
 from .._leases import enclosing
 from .._leases.decorator import F, locking
@@ -42,9 +45,14 @@ log = logging.getLogger("redfence")
 
 
 class Lease(Waitable):
-    """A lock that is held, and extended in the background until it is released."""
+    """A lock that is held, and extended in the background until it is released.
+
+    In a `with` statement, it behaves like the block of `lock`, whose end releases it.
+    """
 
     _scope: enclosing.Block | None = None
+
+    _granted: _Granted | None = None
 
     def __init__(self, client: ClientLike, resource: str, sent: float, answer: dict[str, Any]) -> None:
         super().__init__(client.transport.heartbeats.get(), resource, sent, answer)
@@ -100,6 +108,28 @@ class Lease(Waitable):
         log.debug("the release of %r with token %s ended as %s", self.resource, self.token, outcome)
         return outcome
 
+    def __enter__(self) -> Lease:
+        if self._tenure.has_open_block:
+            raise Rejected(f"the lease on {self.resource!r} is in a block already, and an inner one would release it")
+        self._tenure.worker = weakref.ref(current_worker())
+        granted = _Granted(self._client, self)
+        granted.__enter__()
+        self._granted = granted
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        granted = self._granted
+        self._granted = None
+        assert granted is not None
+        try:
+            granted.__exit__(kind, error, trace)
+        finally:
+            # A lost lease is not released, but its holder is done with it.
+            if not self._is_given_up():
+                self._end("released")
+
     def _end_scope(self) -> None:
         if self._scope is not None:
             self._scope.end()
@@ -145,18 +175,49 @@ class Scope(ABC):
         self._client = client
         self._resource = resource
         self._blocks: OpenBlocks[tuple[Lease, Block]] = OpenBlocks()
+        self._acquired = Acquired()
         # False where other code decides how the lease covers the caller's memory calls.
         self._encloses = True
 
+    @explains_arguments
     def acquire(self, *, expire_if_dropped: bool = False) -> Lease:
         """Obtains the lease without a block. See the client's `acquire` for `expire_if_dropped`."""
         return self._held(self._obtain(), expire_if_dropped)
+
+    def release(self) -> None:
+        """Releases the latest lease that the calling thread or task has acquired through this object.
+
+        Raises `Rejected` if there is none, and `LeaseLost` if it was lost. Others can call the lease's own `release`.
+        """
+        # This is no coroutine, since `asyncio.shield` and `wait_for` would run that in another task.
+        in_blocks = [lease for lease, _ in self._blocks.own() if not lease._is_given_up()]
+        lease = self._acquired.newest(current_worker()) or (in_blocks[-1] if in_blocks else None)
+        if lease is None:
+            raise Rejected(
+                f"this thread or task holds no lease on {self._resource!r} through this lock object; to release "
+                "elsewhere, keep the lease that acquire returns, and call lease.release()"
+            )
+        lease._tenure.pinned = None
+        return self._release(lease)
+
+    def _release(self, lease: Lease) -> None:
+        lease.release()
+        self._check_end(lease, None)
+
+    def _check_end(self, lease: Lease, cause: BaseException | None) -> None:
+        reason = lease.lost_reason or "released"
+        if reason not in VOLUNTARY:
+            raise LeaseLost(
+                f"the lock on {self._resource!r} was lost ({reason}) before the work ended", reason=reason
+            ) from cause
 
     @abstractmethod
     def _obtain(self) -> Lease: ...
 
     def _held(self, lease: Lease, expire_if_dropped: bool) -> Lease:
         lease._tenure.expire_if_dropped = expire_if_dropped
+        if not lease._is_internal:
+            self._acquired.add(lease)
         if self._encloses and lease._is_exclusive:
             enclosing.hold(lease)
         return lease
@@ -200,21 +261,21 @@ class Scope(ABC):
                 if entry[0]._needs_release:
                     entry[0]._abandon()
             raise
-        reason = lease.lost_reason or "released"
-        if not failed and reason not in VOLUNTARY:
-            raise LeaseLost(
-                f"the lock on {self._resource!r} was lost ({reason}) before the work ended", reason=reason
-            ) from error
+        if not failed:
+            self._check_end(lease, error)
 
 
 class Lock(Scope):
     """A lock for a `with` block, or for each call of a function that it decorates."""
 
     def __init__(self, client: ClientLike, resource: str, *, renew: bool = True, **terms: Any) -> None:
+        check_name(resource)
+        check_wait(terms["wait"])
         super().__init__(client, resource)
         self._renew = renew
         self._terms = terms
 
+    @explains_arguments
     def try_acquire(self, *, expire_if_dropped: bool = False) -> Lease | None:
         """Acquires it without waiting. Returns `None` if another client holds it."""
         try:
@@ -372,6 +433,10 @@ class Locks:
     def __init__(self, client: ClientLike, resources: Iterable[str], **terms: Any) -> None:
         if isinstance(resources, (str, bytes)):
             raise TypeError(f"lock_in_order takes a list of names; to lock {resources!r}, pass [{resources!r}]")
+        resources = list(resources)
+        for resource in resources:
+            check_name(resource)
+        check_wait(terms["wait"])
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))

@@ -10,6 +10,7 @@ from typing import Any
 
 from .._http import outcomes, wait_checks
 from .._http.exchange import TIMEOUT, Response
+from .._leases.arguments import check_wait
 from .._leases.grant import milliseconds
 from .._runtime.deadline import now
 from ..errors import Rejected
@@ -40,6 +41,7 @@ class LongPoll:
         idempotency_key: str | None,
         check: Callable[[], None] | None = None,
     ) -> None:
+        check_wait(wait)
         self._until = math.inf if wait is None else now() + milliseconds("wait", wait) / 1000
         if idempotency_key is not None and wait != 0:
             raise Rejected("wait cannot be combined with idempotency_key, which repeats the first result")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable
 from time import sleep
@@ -12,9 +13,12 @@ from .._http.polling import ready
 from .._http.wait_checks import slices
 from .._leases.grant import Grant
 
-__all__ = ["Block", "Waitable", "complete", "run_blocking", "sleep"]
+__all__ = ["Block", "Waitable", "complete", "run_blocking", "sleep", "stopped_loop"]
 
 T = TypeVar("T")
+
+# Returns the event loop that cannot run while the caller waits.
+stopped_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
 
 
 def run_blocking(work: Callable[[], T]) -> T:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
+
+from .._memory.entries import encoded
+from ..errors import Rejected
 
 log = logging.getLogger("redfence")
 
@@ -26,9 +28,9 @@ def split_results(returned: object) -> tuple[dict[str, Any], dict[str, Callable[
             raise TypeError(f"{_RIGHT_FORM}; the key {key!r} is not a string")
     for key, value in values.items():
         try:
-            json.dumps(None if isinstance(value, (bytes, bytearray)) else value)
-        except (TypeError, ValueError) as error:
-            raise TypeError(f"the result {key!r} must be bytes or fit into JSON: {error}") from error
+            encoded(None if isinstance(value, (bytes, bytearray)) else value)
+        except (TypeError, ValueError, Rejected) as error:
+            raise TypeError(f"the result {key!r} must be bytes or a model, or fit into JSON: {error}") from error
     return values, updates
 
 
