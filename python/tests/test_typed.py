@@ -102,8 +102,8 @@ def test_a_value_is_read_back(rf, key, kind, value):
 
 def test_the_json_is_plain_and_a_tuple_becomes_a_list(rf, key):
     profiles = rf.memory.of(Profile)
-    profiles.write(key, ANN.model_copy(update={"more": {"at": (1, 2), 3: 4}}))
-    assert rf.memory.get(key)["more"] == {"at": [1, 2], "3": 4}
+    profiles.write(key, ANN.model_copy(update={"more": {"at": (1, 2), "by": {3: 4}}}))
+    assert rf.memory.get(key)["more"] == {"at": [1, 2], "by": {"3": 4}}
     [hit] = profiles.query(prefix=key, filter={"seen": "2027-01-09"})
     assert hit.value.seen == ANN.seen
 

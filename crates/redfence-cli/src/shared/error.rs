@@ -16,8 +16,8 @@ pub(super) enum Error {
     OtherSettings(PathBuf),
     /// The directory, and the version that its server announces.
     TooOld(PathBuf, Option<String>),
-    /// The directory, and the end of the server's log.
-    NotStarted(PathBuf, String),
+    /// The directory, how the server has ended, and the end of its log.
+    NotStarted(PathBuf, ExitStatus, String),
     /// How often the server was started, how the last one has ended, and the end of its log.
     Killed(u32, ExitStatus, String),
     Timeout(PathBuf),
@@ -27,7 +27,7 @@ pub(super) enum Error {
 
 impl Error {
     pub(super) fn of_attach(output: &Output) -> Self {
-        let is_misconfigured = output.status.code() == Some(Exit::Configuration.code().into());
+        let is_misconfigured = is(output.status, Exit::Configuration);
         let said = String::from_utf8_lossy(&output.stderr);
         let message = match said.split_once("error: ") {
             Some((_, message)) => message.trim_end().to_owned(),
@@ -35,6 +35,10 @@ impl Error {
         };
         Self::Attach(if is_misconfigured { Exit::Configuration } else { Exit::NoQuorum }, message)
     }
+}
+
+fn is(status: ExitStatus, exit: Exit) -> bool {
+    status.code() == Some(exit.code().into())
 }
 
 impl fmt::Display for Error {
@@ -70,12 +74,12 @@ impl fmt::Display for Error {
                 directory.display(),
                 version.as_deref().unwrap_or("no version announced")
             ),
-            Self::NotStarted(directory, log) if log.is_empty() => write!(
+            Self::NotStarted(directory, _, log) if log.is_empty() => write!(
                 f,
                 "redfence serve did not start, and logged nothing; check that {} has free space",
                 directory.display()
             ),
-            Self::NotStarted(_, log) => write!(f, "redfence serve did not start: {log}"),
+            Self::NotStarted(_, _, log) => write!(f, "redfence serve did not start: {log}"),
             Self::Killed(starts, status, log) => {
                 write!(
                     f,
@@ -97,6 +101,10 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match error {
             Error::Name => Exit::Usage,
+            // A retry would pass the same settings.
+            Error::NotStarted(_, status, _) if is(status, Exit::Usage) || is(status, Exit::Configuration) => {
+                Exit::Configuration
+            }
             Error::NotStarted(..) | Error::Killed(..) | Error::Timeout(_) => Exit::NoQuorum,
             Error::Attach(exit, _) => exit,
             _ => Exit::Configuration,

@@ -85,7 +85,7 @@ fn check_restart(handle: &ServerHandle, status: ExitStatus, starts: u32) -> Resu
     match (was_stopped, starts < MAX_STARTS) {
         (true, true) => Ok(()),
         (true, false) => Err(Error::Killed(starts, status, end_of_log(handle))),
-        (false, _) => Err(Error::NotStarted(handle.paths.directory.clone(), end_of_log(handle))),
+        (false, _) => Err(Error::NotStarted(handle.paths.directory.clone(), status, end_of_log(handle))),
     }
 }
 
