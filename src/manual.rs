@@ -8,6 +8,10 @@ struct Readme;
 #[doc = include_str!("../docs/guides/memory.md")]
 struct MemoryGuide;
 
+#[cfg(feature = "memory")]
+#[doc = include_str!("../docs/guides/tasks.md")]
+struct TasksGuide;
+
 #[cfg(all(unix, feature = "embedded", feature = "files"))]
 #[doc = include_str!("../docs/guides/files.md")]
 struct FilesGuide;

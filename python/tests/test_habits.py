@@ -153,6 +153,7 @@ def test_a_copy_is_the_same_client_and_none_is_pickled(rf, key):
     "options",
     [
         {"store": "mysql://127.0.0.1:0/app"},
+        {"nodes": redis.Redis(port=0)},
         {"nodes": "mysql://127.0.0.1:0/app", "store": "in-process"},
         {"nodes": "postgresql://127.0.0.1:port/app"},
     ],

@@ -5,10 +5,10 @@ import math
 import subprocess
 import sys
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
-from pydantic import AliasChoices, BaseModel, ConfigDict, Field, SecretStr, computed_field
+from pydantic import AfterValidator, AliasChoices, BaseModel, ConfigDict, Field, SecretStr, computed_field
 from pydantic.alias_generators import to_camel
 from support import done, elsewhere
 
@@ -104,7 +104,7 @@ def test_the_json_is_plain_and_a_tuple_becomes_a_list(rf, key):
     profiles = rf.memory.of(Profile)
     profiles.write(key, ANN.model_copy(update={"more": {"at": (1, 2), "by": {3: 4}}}))
     assert rf.memory.get(key)["more"] == {"at": [1, 2], "by": {"3": 4}}
-    [hit] = profiles.query(prefix=key, filter={"seen": "2027-01-09"})
+    [hit] = profiles.query(prefix=key, filter={"seen": ANN.seen})
     assert hit.value.seen == ANN.seen
 
 
@@ -119,6 +119,7 @@ def test_the_json_is_plain_and_a_tuple_becomes_a_list(rf, key):
         (Profile, Customer(name="a", level=1)),
         (Profile, Profile(name="a", homes=[Flat(city="b", floor=2)])),
         (WriteOnly, WriteOnly(user_name="a")),
+        (Annotated[str, AfterValidator("Dr {}".format)], "a"),
     ],
 )
 def test_what_could_not_be_read_back_is_not_written(rf, key, kind, value):

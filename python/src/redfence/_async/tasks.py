@@ -82,9 +82,11 @@ class AsyncTasks:
         After `max_attempts` claims that expired or were given back, it moves to `dead`. It can first be claimed after
         `delay` seconds.
         """
+        if not isinstance(task, str):
+            raise TypeError(f"pass the task's name first, and then its payload; a {type(task).__name__} is no name")
         if not isinstance(payload, (str, bytes, bytearray)):
             kind = type(payload).__name__
-            raise TypeError(f"payload must be str or bytes, not {kind}; encode it, as with json.dumps")
+            raise TypeError(f"payload must be str or bytes, not {kind}; use json.dumps or model_dump_json")
         payload = payload.encode() if isinstance(payload, str) else payload
         body = {"task": task, "payload": to_blob(payload), "delay_ms": milliseconds("delay", delay)}
         if max_attempts is not None:

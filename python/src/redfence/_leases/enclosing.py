@@ -485,8 +485,8 @@ class Call:
         detail = (
             f"{name!r} has changed since it was read under a lock or claim of this process, so this write was refused; "
             "earlier writes stay. To retry automatically, use memory.update, memory.update_all for several keys, "
-            "updates= for a task's results, or store.update in LangGraph. Otherwise read the key again, or let "
-            "memory.write overwrite it with lease=()"
+            "updates= for a task's results, or store.update in LangGraph. Otherwise read the key again. To discard "
+            "the other change, call memory.write with lease=()"
         )
         problem = {**conflict.problem, "status": 409, "code": "fenced", "reason": "changed", "detail": detail}
         return Fenced(detail, problem)

@@ -21,6 +21,10 @@ class Encoding(ABC, Generic[T]):
     @abstractmethod
     def dump(self, key: str, value: T) -> bytes: ...
 
+    def plain_filter(self, filter: Any) -> Any:
+        """The filter of a search, with its operands as they are stored."""
+        return filter
+
     def check_rewrite(self, key: str, content: bytes) -> None:
         """Raises if an update that changes nothing would lose a part of this content."""
 

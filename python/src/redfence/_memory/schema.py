@@ -45,10 +45,14 @@ class Schema:
         if _MASK in content:
             raise ValueError("a secret would be stored as asterisks; exclude that field, or give it a serializer")
         for field in _missing_fields(self._every_field(value), self._every_field(loaded)):
-            raise ValueError(f"{_described(field)} would be lost; JSON has no NaN, and a subclass needs its own view")
-        if self._serialize(loaded) != content:
-            for field in self._unknown_fields(content):
-                raise ValueError(f"the type writes {_described(field)} under a name that it does not read")
+            raise ValueError(f"{_described(field)} would be lost, as a NaN or a field of a subclass is")
+        rewritten = self._serialize(loaded)
+        if rewritten == content:
+            return content
+        for field in self._unknown_fields(content):
+            raise ValueError(f"the type writes {_described(field)} under a name that it does not read")
+        if self.load(rewritten) != loaded:
+            raise ValueError("a validator changes the value again at each read")
         return content
 
     def dropped_field(self, content: bytes) -> str | None:
@@ -70,6 +74,12 @@ class Schema:
         if self.load(rewritten) != value:
             return _described(missing[0])
         return None
+
+    def plain(self, value: Any) -> Any:
+        """Any value that pydantic can serialize, as the dicts and lists of its JSON."""
+        from pydantic_core import to_jsonable_python
+
+        return to_jsonable_python(value)
 
     def _serialize(self, value: Any) -> bytes:
         return self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings="error")

@@ -28,7 +28,12 @@ class TypedEncoding(Encoding[T]):
             return self._schema.dump(value)
         except ValueError as error:
             problem = f"{key!r} was not written, because it could not be read back as {self._schema.name}: {error}"
+            if value is None:
+                problem += "\nThe function of an update must return the new value."
             raise WrongType(problem) from error
+
+    def plain_filter(self, filter: Any) -> Any:
+        return self._schema.plain(filter)
 
     def check_rewrite(self, key: str, content: bytes) -> None:
         try:

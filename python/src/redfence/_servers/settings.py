@@ -37,7 +37,7 @@ class Settings:
         def variable(name: str) -> str:
             return os.environ.get(name, "").strip() if use_environment else ""
 
-        given = [nodes or ""] if nodes is None or isinstance(nodes, str) else list(nodes)
+        given = list(nodes) if isinstance(nodes, Iterable) and not isinstance(nodes, str) else [nodes or ""]
         if not given or not all(isinstance(url, str) for url in given):
             raise Rejected('nodes must be a URL or a non-empty list of URLs, such as ["redis://HOST:6379"]')
         if store is not None and not isinstance(store, str):

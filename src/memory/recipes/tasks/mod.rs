@@ -268,8 +268,8 @@ impl TaskQueue {
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
-    pub async fn add(&self, task: impl AsRef<str>, payload: &[u8]) -> Result<bool, TaskError> {
-        self.add_after(task.as_ref(), payload, Duration::ZERO).await
+    pub async fn add(&self, task: impl AsRef<str>, payload: impl AsRef<[u8]>) -> Result<bool, TaskError> {
+        self.add_after(task.as_ref(), payload.as_ref(), Duration::ZERO).await
     }
 
     /// Like [`add`](Self::add), for a task that can be claimed only after `delay`.
@@ -279,10 +279,11 @@ impl TaskQueue {
     pub async fn add_after(
         &self,
         task: impl AsRef<str>,
-        payload: &[u8],
+        payload: impl AsRef<[u8]>,
         delay: Duration,
     ) -> Result<bool, TaskError> {
         let task = task.as_ref();
+        let payload = payload.as_ref();
         let request = Request::Add { task, max_attempts: self.max_attempts, delay };
         let added = self.call(request, payload).await?.0 == Outcome::Done;
         if !added {
