@@ -100,7 +100,7 @@ def test_a_model_reads_text_instead_of_escapes(rf, model):
 def test_a_model_is_told_of_its_slips(rf, model):
     write = {"key": "plan", "value": '{"a": 1,}', "expected_version": 0, "lock_id": "", "json": None}
     assert "memory_edit" in model.call("memory_update", **write, append=True)["hint"]
-    assert model.call("memory_update", **write)["version"] == 1
+    assert "code" not in model.call("memory_update", **write)
     assert "exact name" in model.call("lock_acquire", resource="src/**", purpose="test")["hint"]
 
 

@@ -83,7 +83,8 @@ def test_a_value_that_got_no_new_embedding_is_counted_and_not_ranked(one, rf, se
     service.refused = "lisbon"
     rf.memory.write("b", "peanuts")
     with agent("--embedded=3", f"--store=sqlite:{tmp_path}/memory.sqlite") as outsider:
-        outsider.call("memory_update", key="a", value="lisbon", expected_version=1)
+        version = outsider.call("memory_read", key="a")["version"]
+        outsider.call("memory_update", key="a", value="lisbon", expected_version=version)
     rf.memory.update("b", lambda _: "lisbon")
     assert found(one, "peanuts") == ([], 2)
 

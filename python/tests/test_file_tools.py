@@ -175,20 +175,16 @@ def test_a_part_of_a_file_does_not_replace_the_whole(one, project):
     text = "".join(f"fact {number}\n" for number in range(5000))
     (project / "notes").write_text(text)
     part = one.call("file_read", path="notes", max_bytes=2000)
-    write = {"path": "notes", "content": "# Facts\n" + part["content"], "expected_digest": part["digest"]}
-    assert "offset 2000" in one.call("file_write", **write)["hint"]
-    one.call("file_read", path="notes", offset=3000)
-    assert one.call("file_write", **write)["code"] == "rejected"
+    guessed_rest = one.call("file_read", path="notes", offset=2000)
+    edited = one.call("file_edit", path="notes", old="fact 0", new="fact 0")
+    assert "digest" not in part | guessed_rest | edited
+    assert one.call("file_write", path="notes", content="# Facts\n" + part["content"])["code"] == "conflict"
     assert (project / "notes").read_text() == text
-    one.call("file_read", path="notes", offset=2000, max_bytes=1000)
-    assert one.call("file_write", **write)["outcome"] == "written"
 
-
-def test_a_short_read_for_the_digest_does_not_replace_a_file(one, project):
-    (project / "report").write_text("x" * 5000)
-    digest = one.call("file_read", path="report", max_bytes=4)["digest"]
-    assert one.call("file_write", path="report", content="y" * 6000, expected_digest=digest)["code"] == "rejected"
-    assert (project / "report").read_text() == "x" * 5000
+    while "next_offset" in part:
+        part = one.call("file_read", path="notes", offset=part["next_offset"], max_bytes=20_000)
+    written = one.call("file_write", path="notes", content="a", expected_digest=part["digest"])
+    assert one.call("file_write", path="notes", content="b", expected_digest=written["digest"])["outcome"] == "written"
 
 
 def test_the_tools_do_not_open_the_files_of_the_store(project):
@@ -234,6 +230,18 @@ def test_a_record_of_json_lines_is_one_valid_line(one, project):
     for record in '{"n": 2,}', "{}\n{}":
         assert one.call("file_edit", path="log.jsonl", append=record, json=True)["code"] == "rejected"
     assert (project / "log.jsonl").read_text() == '{"n": 1.10,"s": " a\\n"}\n'
+
+
+def test_valid_json_lines_stay_valid(one, project):
+    file = project / "log.jsonl"
+    file.write_text('{"n": 1}\n')
+    for change in {"append": "prose"}, {"old": "1}", "new": "1"}:
+        assert one.call("file_edit", path="log.jsonl", **change)["code"] == "rejected"
+    one.call("file_edit", path="log.jsonl", append='{\n"n": 2\n}')
+    assert file.read_text() == '{"n": 1}\n{"n": 2}\n'
+    file.write_text("# a comment\n")
+    one.call("file_edit", path="log.jsonl", append="prose")
+    assert file.read_text() == "# a comment\nprose\n"
 
 
 @pytest.mark.parametrize(

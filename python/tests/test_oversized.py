@@ -50,7 +50,7 @@ def test_numbers_count_toward_the_size_of_a_call(model):
 def test_a_call_with_too_many_elements_is_refused_before_it_is_parsed(model):
     model.start("memory_search", filter={"a": {"$in": [{"b": 1}] * 100_000}})
     assert "too many elements" in json.loads(model.process.stdout.readline())["error"]["message"]
-    assert model.call("memory_update", key="k", value="{}," * 1_000_000, expected_version=0)["version"] == 1
+    assert "code" not in model.call("memory_update", key="k", value="{}," * 1_000_000, expected_version=0)
 
 
 def test_a_session_holds_a_limited_number_of_locks(rf, model):

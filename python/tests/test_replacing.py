@@ -31,23 +31,23 @@ def claim(rf, model):
 
 @pytest.fixture(params=["update", "result", "result with a version"])
 def replace(request, rf, model):
-    """Replaces the value of "k", and returns the answer. A refused result is tried again under the same claim."""
-    claims = []
-    read = set()
+    """Reads "k", or passes the version of a result that was `shown`, and replaces it. Returns the answer.
 
-    def call(text, **options):
-        version = rf.memory.raw.read("k").version
+    A refused result is tried again under the same claim.
+    """
+    claims = []
+
+    def call(text, shown=None, **options):
         if request.param == "update":
+            version = (shown or model.call("memory_read", key="k"))["version"]
             return model.call("memory_update", key="k", value=text, expected_version=version, **options)
         if not claims:
-            rf.tasks("q").add(str(version))
+            rf.tasks("q").add(str(rf.memory.raw.read("k").version))
             claims.append(model.call("task_claim", queue="q")["claim_id"])
-        if request.param != "result":
-            options["expected_version"] = version
-        elif (claims[0], version) not in read:
-            # Only once, because a short read of a value that was shown whole counts as a new beginning.
-            read.add((claims[0], version))
-            model.call("memory_read", key="k", claim_id=claims[0], max_bytes=100)
+        if request.param != "result" or shown:
+            options["expected_version"] = (shown or model.call("memory_read", key="k"))["version"]
+        else:
+            model.call("memory_read", key="k", claim_id=claims[0])
         answer = model.call("task_complete", claim_id=claims[0], results=[{"key": "k", "value": text, **options}])
         if "completed" in answer:
             claims.clear()
@@ -66,13 +66,48 @@ def test_a_part_does_not_replace_the_whole(rf, model, replace, shown_by):
     else:
         part = model.call("memory_update", key="k", value="new", expected_version=0)
     assert (part["truncated"], part["bytes"]) == (True, len(NOTE))
-    for text in part["value"].upper(), NOTE * 2:
-        assert f"memory_read with offset {part['next_offset']} " in replace(text)["hint"]
+    guessed_rest = model.call("memory_read", key="k", offset=len(part["value"]))
+    assert part["value"] + guessed_rest["value"] == NOTE
+    for shown in part, guessed_rest:
+        for text in part["value"].upper(), NOTE * 2:
+            assert "follow each next_offset" in replace(text, shown)["hint"]
     assert rf.memory.raw.get("k") == NOTE.encode()
 
-    model.call("memory_read", key="k", offset=part["next_offset"])
-    assert "code" not in replace("new")
+    rest = model.call("memory_read", key="k", offset=part["next_offset"])
+    assert "code" not in replace("new", rest)
     assert rf.memory.raw.get("k") == b"new"
+
+
+def test_parts_of_two_versions_prove_neither(rf, model, replace):
+    rf.memory.raw.write("k", NOTE.encode())
+    part = model.call("memory_read", key="k", max_bytes=200)
+    rf.memory.raw.write("k", NOTE.upper().encode())
+    rest = model.call("memory_read", key="k", offset=part["next_offset"])
+    assert "from offset 0" in rest["hint"]
+    assert replace("new", rest)["code"] == "rejected"
+
+
+@pytest.mark.parametrize("shown_by", ["search", "conflict", "replacement"])
+def test_any_result_with_the_whole_value_proves_it(rf, model, replace, shown_by):
+    if shown_by == "replacement":
+        rf.memory.write("k", 7)
+        version = model.call("memory_read", key="k")["version"]
+        shown = model.call("memory_update", key="k", value="plain text", expected_version=version)
+    else:
+        rf.memory.write("k", "old")
+        shown = model.call("memory_update", key="k", value="new", expected_version=0)
+    if shown_by == "search":
+        [shown] = model.call("memory_search")["items"]
+    assert "code" not in replace("new", shown)
+    assert replace("late", shown)["code"] == "conflict"
+    assert rf.memory.get("k") == "new"
+
+
+def test_a_proof_is_that_of_one_key(rf, model, replace):
+    for key in "j", "k":
+        rf.memory.write(key, "same")
+    assert replace("new", model.call("memory_read", key="j"))["code"] == "conflict"
+    assert rf.memory.get("k") == "same"
 
 
 def test_a_part_does_not_replace_a_whole_that_another_agent_has_read_before(rf, model, claim):
@@ -80,29 +115,30 @@ def test_a_part_does_not_replace_a_whole_that_another_agent_has_read_before(rf, 
     model.call("memory_read", key="k")
     part = model.call("memory_read", key="k", max_bytes=200, claim_id=claim)
     results = [{"key": "k", "value": part["value"]}]
-    assert "only a part" in model.call("task_complete", claim_id=claim, results=results)["hint"]
+    assert "not read whole" in model.call("task_complete", claim_id=claim, results=results)["hint"]
 
 
-@pytest.mark.parametrize(
-    ("read", "is_overtaken", "code"),
-    [({}, False, None), ({}, True, "rejected"), ({"max_bytes": 200}, False, "rejected"), (None, False, "rejected")],
-)
-def test_the_version_of_an_edit_replaces_only_what_was_read(rf, model, read, is_overtaken, code):
+def test_a_part_under_a_lock_authorizes_no_result(rf, model, claim):
     rf.memory.raw.write("k", NOTE.encode())
-    if read is not None:
-        model.call("memory_read", key="k", **read)
-    if is_overtaken:
-        rf.memory.raw.write("k", f"{NOTE}another's line".encode())
-    version = model.call("memory_edit", key="k", append="last")["version"]
-    assert model.call("memory_update", key="k", value="new", expected_version=version).get("code") == code
+    lock = model.call("lock_acquire", resource="k", purpose="test")["lock_id"]
+    part = model.call("memory_read", key="k", max_bytes=200, lock_id=lock)
+    completion = {"claim_id": claim, "lock_id": lock, "results": [{"key": "k", "value": "new"}]}
+    assert "not read whole" in model.call("task_complete", **completion)["hint"]
+    model.call("memory_read", key="k", offset=part["next_offset"], lock_id=lock)
+    assert model.call("task_complete", **completion)["completed"]
+
+
+def test_the_version_of_an_edit_replaces_nothing(rf, model, replace):
+    rf.memory.raw.write("k", NOTE.encode())
+    model.call("memory_read", key="k")
+    assert replace("new", model.call("memory_edit", key="k", append="last"))["code"] == "rejected"
 
 
 def test_a_removed_value_has_no_rest(rf, model):
     rf.memory.raw.write("k", NOTE.encode())
     model.call("memory_search")
     rf.memory.remove("k")
-    for version in 2, 3:
-        assert model.call("memory_update", key="k", value="new", expected_version=version)["version"] == version + 1
+    assert "code" not in model.call("memory_update", key="k", value="new", expected_version=2)
 
 
 def test_a_refusal_names_every_unread_key_and_leaves_the_claim_and_the_lock(rf, model, claim):
@@ -157,7 +193,7 @@ def test_text_over_other_json_is_stored_as_a_json_string(rf, replace):
 @pytest.mark.parametrize("tool", ["memory_update", "task_complete"])
 def test_a_repeated_write_is_confirmed_whatever_its_key_has_become(rf, model, claim, tool, later):
     rf.memory.write("k", 7)
-    write = {"key": "k", "value": "a note", "expected_version": 1}
+    write = {"key": "k", "value": "a note", "expected_version": model.call("memory_read", key="k")["version"]}
     call = write if tool == "memory_update" else {"claim_id": claim, "results": [write]}
     first = model.call(tool, **call, idempotency_key="once")
     assert rf.memory.get("k") == "a note"
@@ -184,6 +220,13 @@ def test_binary_data_is_reported_without_a_text(rf, model):
 
 def test_binary_data_is_not_replaced(rf, model, replace):
     rf.memory.raw.write("k", BINARY)
-    model.call("memory_read", key="k")
-    assert "is binary" in replace("café")["hint"]
+    assert "is binary" in replace("café", model.call("memory_read", key="k"))["hint"]
     assert rf.memory.raw.get("k") == BINARY
+
+
+def test_json_with_a_byte_order_mark_is_json(rf, model, replace):
+    rf.memory.raw.write("k", '["a"]'.encode("utf-8-sig"))
+    assert model.call("memory_read", key="k")["value"] == '["a"]'
+    assert replace("prose")["code"] == "rejected"
+    model.call("memory_edit", key="k", append="b")
+    assert rf.memory.get("k") == ["a", "b"]

@@ -50,7 +50,7 @@ def test_no_tool_replaces_a_budget(rf, model):
         assert refusal["code"] == "rejected" and "is a budget" in refusal["hint"]
     assert rf.budget("tokens").account().limit == 1000
     rf.memory.write("list", [1, 2, {}])
-    result = {"key": "list", "value": "[]", "expected_version": 1}
+    result = {"key": "list", "value": "[]", "expected_version": model.call("memory_read", key="list")["version"]}
     assert model.call("task_complete", claim_id=claim_id, results=[result])["completed"]
 
 

@@ -164,7 +164,11 @@ impl Backend {
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
-        dispatch!(self, redlock => &*redlock.cluster.clock, queue => queue.settings.clock.as_ref())
+        self.shared_clock().as_ref()
+    }
+
+    pub(crate) fn shared_clock(&self) -> &Arc<dyn Clock> {
+        dispatch!(self, redlock => &redlock.cluster.clock, queue => &queue.settings.clock)
     }
 
     pub(crate) fn entropy(&self) -> &dyn Entropy {

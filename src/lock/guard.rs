@@ -115,6 +115,13 @@ impl LockGuard {
         self.handle.lease.count_as_kept();
         self.handle.lease.clone()
     }
+
+    /// For the MCP server: like [`keep`](Self::keep), for a lock that any process may release. This process's waiters
+    /// then ask the nodes, instead of waiting for the lease's deadline.
+    #[doc(hidden)]
+    pub fn forget(self) {
+        self.keep().lose(LostReason::Released);
+    }
 }
 
 impl Drop for LockGuard {

@@ -1,6 +1,7 @@
 //! Leases that any process can continue.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -173,6 +174,16 @@ impl PortableLease {
     /// The time until [`valid_until`](Self::valid_until). It does not reflect a release.
     pub fn remaining(&self) -> Duration {
         self.valid_until().since(self.now())
+    }
+
+    /// For the MCP server: a view that ends at the present [`valid_until`](Self::valid_until).
+    #[doc(hidden)]
+    pub fn to_lease(&self) -> Lease {
+        let clock = Arc::clone(self.locks.inner.backend.shared_clock());
+        let lease =
+            Lease::new(self.lock_name.clone(), self.owner, self.token, self.valid_until(), None, clock);
+        lease.issued_by(self.locks.backend_id());
+        lease
     }
 
     /// The time since this handle sent the latest request that found the lease held.

@@ -41,7 +41,7 @@
 //! | Update bytes, or a value's expiry and embeddings | [`SharedMemory`], with [`Edit`], [`Revision`] and [`Expiry`] | `updates` |
 //! | Handle a failure | [`UpdateError`] and [`StoreError`] | `updates`, `store` |
 //! | List and search | [`Query`], [`Filter`], [`Page`] and [`Entry`] | `store` |
-//! | Share tasks and budgets | [`recipes`] | `recipes` |
+//! | Share tasks and budgets, or restore what was erased | [`recipes`] | `recipes` |
 //! | Export and import | [`dump`] | `maintenance` |
 //!
 //! # For authors of stores

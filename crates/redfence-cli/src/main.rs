@@ -28,6 +28,8 @@ mod embeddings;
 mod exit;
 mod failure;
 mod global;
+#[cfg(any(feature = "serve", feature = "mcp"))]
+mod history_args;
 mod holder;
 #[cfg(feature = "mcp")]
 mod mcp;

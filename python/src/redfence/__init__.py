@@ -21,6 +21,7 @@ from ._async.tasks import AsyncClaim, AsyncTasks
 from ._tasks.claim import ClaimLost
 from ._clients.forms import AsyncClient, Client
 from ._leases.leader import Leader
+from ._memory.history import HistoryRecord
 from ._files.paths import path_name
 from ._clients.start import local, local_async, shared, shared_async
 from ._sync.budgets import Budget, Reservation
@@ -83,6 +84,7 @@ __all__ = [
     "Exceeded",
     "Fenced",
     "Handover",
+    "HistoryRecord",
     "Item",
     "Leader",
     "Lease",

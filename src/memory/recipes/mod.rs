@@ -1,4 +1,4 @@
-//! Budgets, task queues and single-flight cache fills on a [`SharedMemory`](super::SharedMemory).
+//! Budgets, task queues, histories and single-flight cache fills on a [`SharedMemory`](super::SharedMemory).
 //!
 //! # Outcomes
 //!
@@ -22,6 +22,7 @@
 
 mod budget;
 mod fill;
+mod history;
 mod json;
 mod keyed_call;
 mod tasks;
@@ -35,6 +36,10 @@ mod write;
 pub use budget::is_budget;
 pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals, budget_names};
 pub use fill::get_or_fill;
+pub(super) use history::is_history;
+pub use history::{Erased, History, HistoryError, HistoryRecord};
+#[doc(hidden)]
+pub use history::{Passage, PendingRecord};
 pub use json::FormError;
 pub use tasks::{
     Claim, ClaimGuard, DeadTask, DeadTasks, OpenTask, OpenTasks, Purged, TaskCounts, TaskError, TaskQueue,

@@ -2,6 +2,7 @@
 //! others.
 
 mod fallback;
+mod history;
 mod outcomes;
 mod several_keys;
 mod typed;

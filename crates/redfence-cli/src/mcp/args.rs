@@ -19,6 +19,8 @@ pub(crate) struct McpArgs {
     pub(super) store: Option<StoreUrl>,
     #[command(flatten)]
     pub(super) embeddings: crate::embeddings::EmbeddingsArgs,
+    #[command(flatten)]
+    pub(super) history: crate::history_args::HistoryArgs,
     /// Tools to serve in addition to those for locks and memory.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND,..")]
     pub(super) tools: Vec<Tools>,

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::ConfigError;
 use redfence::memory::{Store, StoreOptions, StoreUrl};
-use redfence_server::mcp::{Project, Terms, serve_stdio_for};
+use redfence_server::mcp::{Project, StdioOptions, Terms, serve_stdio_for};
 
 pub(crate) use args::McpArgs;
 #[cfg(feature = "serve")]
@@ -57,7 +57,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
     let mut tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();
     tools.extend(has_file_tools.then_some(redfence_server::mcp::Tools::Files));
     let embedder = args.embeddings.shared_embedder(global, &*store).await?;
-    match serve_stdio_for(project, locks, store, terms, &tools, embedder, signals::stop().map(drop)).await {
+    let options = StdioOptions { project, history: args.history.period };
+    match serve_stdio_for(options, locks, store, terms, &tools, embedder, signals::stop().map(drop)).await {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
             let next = "start it from a client of the Model Context Protocol: see redfence mcp --help";

@@ -67,6 +67,20 @@ pub(super) enum Action {
     },
     /// Find values by words, by JSON fields or by the nearest embedding.
     Search(SearchArgs),
+    /// Print what MCP's tools and updates with history=True have erased from a value, newest first.
+    ///
+    /// Each line has the version that was replaced, the time, the writer and the start of the text. --json has
+    /// the whole text.
+    History {
+        /// The key whose history is printed.
+        #[arg(value_parser = key)]
+        key: String,
+        /// Delete the history instead. The value stays.
+        #[arg(long)]
+        erase: bool,
+    },
+    /// Write a value from the history again, and record the one that it replaces.
+    Restore(RestoreArgs),
     /// Write the store as JSON lines. It fails if a value is written or removed meanwhile, so stop writers first.
     Export {
         /// The file to write, or - for stdout.
@@ -159,7 +173,7 @@ pub(super) enum Action {
     ///
     /// Stop the producers first. Forgotten tasks can be added again.
     RepairQueues,
-    /// Repair: delete a key with its version and recorded fencing tokens.
+    /// Repair: delete a key with its history, its version and its recorded fencing tokens.
     ///
     /// The store then accepts any token for this key. Stop the key's writers first.
     Forget {
@@ -209,6 +223,21 @@ pub(super) struct PutArgs {
     /// Remove the value after this time.
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     pub(super) ttl: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    /// The key to write.
+    #[arg(value_parser = key)]
+    pub(super) key: String,
+    /// The version of a whole value that the history lists.
+    #[arg(id = "recorded", value_name = "VERSION")]
+    pub(super) version: u64,
+    /// The current version, which history prints. Nothing is written if the key has another.
+    #[arg(long, value_name = "N")]
+    pub(super) if_version: u64,
+    #[command(flatten)]
+    pub(super) history: crate::history_args::HistoryArgs,
 }
 
 #[derive(Debug, Args)]

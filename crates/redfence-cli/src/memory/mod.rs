@@ -3,6 +3,7 @@
 mod args;
 mod embed;
 mod files;
+mod history;
 mod maintenance;
 mod print;
 mod queues;
@@ -81,6 +82,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
             list(global, store, &prefix, after, limit.unwrap_or(usize::MAX)).await
         }
         Action::Search(args) => search(global, store, &reads, prefix, args).await,
+        Action::History { key, erase: false } => history::list(global, &opened, &key).await,
+        Action::History { key, erase: true } => history::erase(global, &opened, &key).await,
+        Action::Restore(args) => history::restore(global, &opened, args).await,
         Action::Export { file, allow_changes } => {
             files::export(global, files::Export { store, prefix: &prefix, allow_changes }, &file).await
         }
@@ -113,6 +117,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
                 output::note!("warning: {key:?} has never had a value");
             }
             store.forget(&key).await?;
+            history::of(&opened, &key).erase().await?;
             reads.forget(&key);
             print::result(global, "forget", json!({ "key": key }), &format!("forgot {key:?}"))
         }

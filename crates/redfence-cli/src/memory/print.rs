@@ -51,13 +51,17 @@ pub(super) fn record(entry: &Entry) -> Value {
 
 /// One line: the key, the score if any, and the start of the value.
 pub(super) fn hit(entry: &Entry) {
-    let text = String::from_utf8_lossy(&entry.value);
-    let preview = match text.char_indices().nth(PREVIEW_CHARS) {
-        Some((end, _)) => format!("{}...", &text[..end]),
-        None => text.into_owned(),
-    };
     let score = entry.score.map(|score| format!("{score:.4}\t")).unwrap_or_default();
-    output::line(format_args!("{}\t{score}{}", output::escaped(&entry.key), output::escaped(&preview)));
+    output::line(format_args!("{}\t{score}{}", output::escaped(&entry.key), preview(&entry.value)));
+}
+
+/// The start of a value, on one line.
+pub(super) fn preview(value: &[u8]) -> String {
+    let text = String::from_utf8_lossy(value);
+    match text.char_indices().nth(PREVIEW_CHARS) {
+        Some((end, _)) => output::escaped(&text[..end]) + "...",
+        None => output::escaped(&text),
+    }
 }
 
 /// The exact bytes, except that a terminal gets control characters escaped.

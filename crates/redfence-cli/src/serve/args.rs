@@ -84,6 +84,8 @@ pub(crate) struct ServeArgs {
     /// Maximum number of sessions at /mcp.
     #[arg(long, default_value_t = Options::default().max_sessions, value_name = "N", hide_short_help = true)]
     pub(super) max_sessions: usize,
+    #[command(flatten)]
+    pub(super) history: crate::history_args::HistoryArgs,
     /// Stop when stdin ends: for a program that starts a server of its own.
     #[arg(long, hide_short_help = true)]
     pub(super) stop_with_stdin: bool,

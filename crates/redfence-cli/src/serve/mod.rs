@@ -99,6 +99,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
     options.max_connections = fit_connections_to_file_limit(args.max_connections.into()) as usize;
     options.max_buffered = args.max_buffered;
     options.max_sessions = args.max_sessions;
+    options.history = args.history.period;
     #[cfg(feature = "otel")]
     options.join_trace.replace(telemetry::join_trace);
     options.hosts = args.allow_host;

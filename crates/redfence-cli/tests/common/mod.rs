@@ -62,6 +62,7 @@ pub(crate) fn program(name: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Comma
         "REDFENCE_NO_UPGRADE_NODES",
         "REDFENCE_SHARED",
         "REDFENCE_STORE",
+        "REDFENCE_HISTORY",
         "REDFENCE_ALLOW_WEAK_QUORUM",
         "RUST_LOG",
     ] {

@@ -69,6 +69,16 @@ impl RenewedClaim {
         }
     }
 
+    /// Stops the renewal, and lets the claim last to the end of its hold. If the store fails, it expires earlier.
+    pub(super) async fn leave(&self) {
+        if let Some(guard) = self.guard.take() {
+            if !guard.is_held() {
+                return drop(guard.keep());
+            }
+            let _ = guard.keep_for(self.hold.remaining()).await;
+        }
+    }
+
     fn lost_reason(&self) -> Option<LostReason> {
         self.hold.lost_reason(&self.lease)
     }

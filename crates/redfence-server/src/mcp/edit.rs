@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redfence::memory::recipes::Passage;
 use redfence::memory::{Fetch, Idempotency, KeyedWrite, Read, SourceState, new_operation};
 use redfence_proto::memory::priority::Request;
 use rmcp::handler::server::wrapper::Parameters;
@@ -14,13 +15,13 @@ use serde_json::{Value, json};
 
 use super::change::{Change, EditArguments};
 use super::memory::write_failed;
-use super::partial_reads::Text;
 use super::recipes::key_reused;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::json_error;
 use crate::service::Service;
 use crate::service::content::{Condition, Content};
+use crate::service::history::Kept;
 use crate::service::keys::{checked_client_key, new_idempotency_key};
 use crate::service::reads::Recording;
 use crate::service::turns::{Caller, Wanted};
@@ -44,7 +45,7 @@ struct Edit {
     lock_id: Option<String>,
     /// The `claim_id`, if you work on a task. Nothing is written once the task is no longer yours.
     claim_id: Option<String>,
-    /// Usually omitted. Repeating the call with it within 10 minutes writes only once.
+    /// Usually omitted. Repeating the call with it in this session writes only once.
     idempotency_key: Option<String>,
 }
 
@@ -110,7 +111,6 @@ impl Session {
             is_in_turn: false,
         };
         let version = self.repeat(&mut call).await?;
-        self.partial_reads().note_edit(Text::Value(&edit.key), version);
         let mut applied = json!({ "version": version });
         if *json && let Some(error) = append.as_deref().and_then(json_error) {
             let hint = format!(
@@ -183,8 +183,12 @@ impl Session {
         // The new value contains the old text, which must still not be sent to the embeddings service.
         let source = old.as_ref().and_then(|entry| entry.source.as_ref());
         let opted_out = source.is_some_and(|source| source.state == SourceState::OptedOut);
+        let kept = match call.change {
+            Change::Append(_) => Kept::Nothing,
+            Change::Replace { old, new } => Kept::Passage(Passage { old, new }),
+        };
         let content =
-            Content { value: new.as_deref().ok(), embeddings: opted_out.then_some(&[]), ttl_ms: None };
+            Content { value: new.as_deref().ok(), embeddings: opted_out.then_some(&[]), ttl_ms: None, kept };
         let idempotency = call.idempotency.attempt(&new_operation().0.to_be_bytes());
         let mut write =
             writer.write_once(idempotency, Condition::Version(version), content).map_err(failed)?;

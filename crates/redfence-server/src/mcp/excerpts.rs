@@ -4,23 +4,31 @@ use rmcp::schemars::{self, JsonSchema};
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::proofs::{Text, is_cursor, position_of};
+
 /// The default limit on all texts of one listing.
 const MAX_BYTES: usize = 32 << 10;
 
 /// A part of a long text.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct Part {
-    /// The first byte to return. Pass `next_offset` to continue.
+    /// The first byte to return. Pass `next_offset` unchanged to continue.
     #[serde(default)]
-    offset: u32,
+    offset: u64,
     /// The most bytes to return. Omit it for all.
     max_bytes: Option<u32>,
 }
 
 impl Part {
-    /// Whether this continues a read of an earlier part.
-    pub(super) const fn is_continuation(&self) -> bool {
-        self.offset > 0
+    /// Whether the caller has been shown all of `text` that precedes this part. If that is no longer so, it adds a
+    /// hint to the `result`.
+    pub(super) fn continues(&self, text: &Text, result: &mut Value) -> bool {
+        let continues = text.is_continued_by(self.offset);
+        if !continues && is_cursor(self.offset) {
+            result["hint"] =
+                "The text has changed since the previous part. Read it again from offset 0.".into();
+        }
+        continues
     }
 
     pub(super) fn of(&self, mut item: Value, field: &str) -> Value {
@@ -28,7 +36,7 @@ impl Part {
         truncate(
             &mut item,
             field,
-            self.offset as usize,
+            usize::try_from(position_of(self.offset)).unwrap_or(usize::MAX),
             self.max_bytes.map_or(usize::MAX, |max| max.max(4) as usize),
         );
         item

@@ -43,6 +43,8 @@ impl FileChange<'_> {
         let is_json_file = format == FileFormat::Json;
         let text = old.unwrap_or_default();
         let rejected = |problem: String| Refusal::new("rejected", format!("{problem} Nothing was written."));
+        // A file that is invalid already, such as one with comments, can still be edited.
+        let must_be_lines = format == FileFormat::JsonLines && is_json_lines(text);
         let new = match self {
             Self::Write { expected_digest, .. } if old.map(hex_digest).as_deref() != expected_digest => {
                 return Err(conflict(old.is_some(), expected_digest.is_some()));
@@ -51,8 +53,9 @@ impl FileChange<'_> {
             Self::Edit { change: Change::Append(item), is_json_item } if is_json_file => {
                 append_item(text, item, is_json_item).map_err(rejected)?
             }
-            Self::Edit { change: Change::Append(record), is_json_item: true }
-                if format == FileFormat::JsonLines =>
+            Self::Edit { change: Change::Append(record), is_json_item }
+                if (is_json_item && format == FileFormat::JsonLines)
+                    || (must_be_lines && !is_json_lines(record)) =>
             {
                 append_line(text, &as_one_line(record).map_err(rejected)?)
             }
@@ -62,13 +65,19 @@ impl FileChange<'_> {
         if new.len() as u64 > MAX_FILE_BYTES {
             return Err(rejected(format!("The file would be larger than {} MiB.", MAX_FILE_BYTES >> 20)));
         }
-        // A file that is invalid already, such as one with comments, can still be edited.
+        if must_be_lines && !is_json_lines(&new) {
+            return Err(rejected("Each line of the file must remain one valid JSON value.".to_owned()));
+        }
         let must_be_json = is_json_file && (text.trim().is_empty() || is_json(text));
         match must_be_json && !is_json(&new) {
             true => Err(rejected("The file would not be valid JSON.".to_owned())),
             false => Ok(new),
         }
     }
+}
+
+fn is_json_lines(text: &str) -> bool {
+    text.lines().all(|line| line.trim().is_empty() || serde_json::from_str::<IgnoredAny>(line).is_ok())
 }
 
 fn append_line(text: &str, line: &str) -> String {
@@ -105,7 +114,9 @@ fn conflict(exists: bool, has_digest: bool) -> Refusal {
             "The file has changed since you read it. Call file_read, and redo your change. If that keeps happening, \
              use file_edit, or first call lock_acquire with the file's path."
         }
-        (true, false) => "The file exists. Call file_read, and pass its digest as expected_digest.",
+        (true, false) => {
+            "The file exists. Call file_read for all of it, and pass its digest as expected_digest."
+        }
         (false, _) => "The file does not exist. To create it, omit expected_digest.",
     };
     Refusal::new("conflict", format!("{hint} Nothing was written."))

@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use super::change::EditArguments;
 use super::excerpts::Part;
 use super::file_change::{FileChange, FileFormat, MAX_FILE_BYTES};
-use super::partial_reads::Text;
 use super::progress::progress;
+use super::proofs::Text;
 use super::result::Refusal;
 use super::session::{Session, not_held};
 use crate::service::digest::hex_digest;
@@ -70,7 +70,7 @@ struct ProjectFile {
 
 #[tool_router(router = file_tools, vis = "pub(super)")]
 impl Session {
-    /// Read a text file of the project, and the digest that file_write needs.
+    /// Read a text file of the project. The digest that file_write needs comes with the whole, or with its last part.
     #[tool(annotations(read_only_hint = true))]
     async fn file_read(&self, Parameters(arguments): Parameters<Read>) -> CallToolResult {
         self.respond(self.read_file(&arguments))
@@ -87,7 +87,9 @@ impl Session {
         let edited = async {
             let change =
                 FileChange::Edit { change: edit.arguments.change()?, is_json_item: edit.arguments.json };
-            self.change_file(&edit.path, change, edit.lock_id.as_deref()).await
+            self.change_file(&edit.path, change, edit.lock_id.as_deref()).await?;
+            // It has no digest, since the caller has not seen the rest of the file.
+            Ok(json!({ "outcome": "written" }))
         };
         self.respond(unless_cancelled(&context, &edit.path, edited).await)
     }
@@ -101,21 +103,23 @@ impl Session {
     ) -> CallToolResult {
         let change =
             FileChange::Write { content: &write.content, expected_digest: write.expected_digest.as_deref() };
-        let written = self.change_file(&write.path, change, write.lock_id.as_deref());
+        let written = async {
+            self.change_file(&write.path, change, write.lock_id.as_deref()).await?;
+            Ok(json!({ "outcome": "written", "digest": hex_digest(&write.content) }))
+        };
         self.respond(unless_cancelled(&context, &write.path, written).await)
     }
 }
 
-/// The result has no digest, since the caller of an edit has not seen the rest of the file.
 async fn unless_cancelled(
     context: &RequestContext<RoleServer>,
     path: &str,
-    change: impl Future<Output = Result<(), Refusal>>,
+    change: impl Future<Output = Result<Value, Refusal>>,
 ) -> Result<Value, Refusal> {
     tokio::select! {
         biased;
         () = progress(context, path) => Err(Refusal::cancelled()),
-        changed = Box::pin(change) => changed.map(|()| json!({ "outcome": "written" })),
+        changed = Box::pin(change) => changed,
     }
 }
 
@@ -139,12 +143,10 @@ impl Session {
             read => read.map_err(refusal)?,
         };
         let Some(text) = text else { return Ok(json!({ "exists": false, "content": null })) };
-        let digest = hex_digest(&text);
+        let shown = Text::new(&file.relative, 0, text.as_bytes());
         let mut read = part.of(json!({ "exists": true, "content": text }), "content");
-        self.partial_reads().note(Text::File(&file.resolved), &digest, &read, "content");
-        // A later part may come from a newer content than the first.
-        if !part.is_continuation() {
-            read["digest"] = digest.into();
+        if part.continues(&shown, &mut read) && shown.is_completed_by(&mut read, "content") {
+            read["digest"] = hex_digest(&text).into();
         }
         Ok(read)
     }
@@ -181,15 +183,7 @@ impl Session {
         let request =
             locks.file(&file.resolved).ttl(self.terms.ttl).timeout(WAIT).label(&label).under_all(leases);
         let format = FileFormat::of(&file.resolved);
-        let apply = |old: Option<String>| {
-            let new = change.apply(old.as_deref(), format).and_then(|new| match change {
-                FileChange::Write { expected_digest: Some(digest), .. } => {
-                    self.partial_reads().check(Text::File(&file.resolved), digest).map(|()| new)
-                }
-                _ => Ok(new),
-            });
-            std::future::ready(new)
-        };
+        let apply = |old: Option<String>| std::future::ready(change.apply(old.as_deref(), format));
         let updated = request.try_update(apply).await;
         if let Some(guard) = guard {
             guard.release().await;
@@ -239,6 +233,9 @@ impl Session {
 
     /// The caller's leases on this lock, if it holds it.
     fn own_leases(&self, lock_name: &str) -> Option<Vec<Lease>> {
+        if let Some(borrowed) = self.borrowed.as_ref().filter(|borrowed| borrowed.resource() == lock_name) {
+            return borrowed.leases();
+        }
         self.held().is_own(&self.caller, lock_name).filter(|is_own| *is_own)?;
         let id = self.held().id_of(lock_name)?;
         self.leases(&id).ok()

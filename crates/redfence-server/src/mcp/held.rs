@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use redfence::lock::Label;
 use redfence::{Lease, LostReason};
 use serde_json::{Value, json};
@@ -99,6 +101,12 @@ impl LockHandle {
         self.all().map(|held| held.lease.clone()).collect()
     }
 
+    /// Lets the leases last to the end of the hold, without this session.
+    pub(super) async fn leave(&self, timeout: Duration) {
+        let hold = self.hold.remaining();
+        join_all(self.all().map(|lease| lease.leases.leave_for(lease, hold, timeout))).await;
+    }
+
     fn all(&self) -> impl Iterator<Item = &SessionLease> {
         std::iter::once(&self.held).chain(&self.file_lock)
     }
@@ -169,17 +177,25 @@ impl HeldLocks {
         self.still_held().count() >= MAX_LOCKS
     }
 
-    /// Keeps a lock, and returns its `lock_id`. Releases it instead if the session [is full](Self::is_full).
-    pub(super) fn insert(&mut self, handle: LockHandle) -> Option<String> {
+    /// Keeps a lock under this `lock_id`. Releases it instead, and returns false, if the session [is full](Self::is_full).
+    pub(super) fn insert(&mut self, id: &str, handle: LockHandle) -> bool {
         if self.is_full() {
-            return None;
+            return false;
         }
         self.pending.retain(|request| request.as_ptr() != Arc::as_ptr(&handle.request));
-        // The ID is short, so that a model can copy it, and random, so that it differs from those of earlier
-        // sessions.
-        let id = format!("lock-{:08x}", redfence::memory::new_operation().0 as u32);
-        self.handles.insert(id.clone(), handle);
-        Some(id)
+        self.handles.insert(id.to_owned(), handle);
+        true
+    }
+
+    /// Whether this session has acquired the lock with this ID, and has not yet reported its end.
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.handles.contains_key(id)
+    }
+
+    /// Takes out all locks that are not lost.
+    pub(super) fn remove_held(&mut self) -> Vec<LockHandle> {
+        let ids: Vec<_> = self.handles.keys().cloned().collect();
+        ids.iter().filter_map(|id| self.remove(id)).collect()
     }
 
     /// The lock with this ID, unless it is lost.
@@ -225,7 +241,7 @@ impl HeldLocks {
     }
 
     /// The caller's locks. Those that were lost are listed once more, with the reason.
-    pub(super) fn list(&mut self, caller: &Caller) -> Value {
+    pub(super) fn list(&mut self, caller: &Caller) -> Vec<Value> {
         let mut listed = Vec::new();
         self.handles.retain(|id, handle| {
             let AcquireCall { agent, lock_name, .. } = &*handle.request;
@@ -241,7 +257,7 @@ impl HeldLocks {
             true
         });
         listed.extend(self.lost.take(&caller.agent));
-        listed.into()
+        listed
     }
 
     fn still_held(&self) -> impl Iterator<Item = (&String, &LockHandle)> {

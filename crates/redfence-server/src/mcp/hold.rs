@@ -59,7 +59,7 @@ impl HoldDeadline {
     }
 
     /// The clock is read under the mutex, so a hold that was seen to be over is never extended.
-    fn remaining(&self) -> Duration {
+    pub(super) fn remaining(&self) -> Duration {
         let until = self.until();
         until.since(self.clock.now())
     }

@@ -15,10 +15,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::held::{LockHandle, MAX_LOCKS, SessionLease};
+use super::lock_ids::{new_lock_id, outlasts_sessions};
 use super::paths::{existing_file, lock_prefix};
 use super::progress::{MAX_WAIT_S, capped_wait, progress};
 use super::result::Refusal;
-use super::session::{Session, not_held};
+use super::session::Session;
 use crate::service::client::Right;
 use crate::service::leases::{LeaseOptions, Renewal};
 use crate::service::locks::{LockTarget, MAX_LABEL_BYTES, NotAcquired, agent_and_holder};
@@ -28,6 +29,12 @@ const PAGE_SIZE: usize = 100;
 
 const BUSY_HINT: &str = "Somebody else works on this. Do something else first and try again, with a longer wait_s. Do \
                          not change it without the lock.";
+
+const ONE_SESSION_HINT: &str = "With this lock service, the lock ends with this MCP session. If your client opens a \
+                                session for each call, it is released already and protects nothing.";
+
+const EXACT_NAME_HINT: &str = "A lock covers only this exact name. Others can still lock the files that a pattern \
+                               matches or a directory contains, so lock each file that you change.";
 
 /// The lock to acquire.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -97,8 +104,7 @@ impl Session {
     /// working.
     #[tool(annotations(read_only_hint = false, destructive_hint = false, idempotent_hint = true))]
     async fn lock_extend(&self, Parameters(Own { lock_id }): Parameters<Own>) -> CallToolResult {
-        self.verify(Some(&lock_id)).await;
-        let left = self.held().get(&lock_id).and_then(|handle| handle.hold.extend()).ok_or_else(not_held);
+        let left = self.extend(&lock_id).await;
         self.respond(left.map(|left| json!({ "released_by_itself_after_s": left.as_secs() })))
     }
 
@@ -153,19 +159,26 @@ impl Session {
         let wait_left = wait.saturating_sub(self.service.clock.now().since(started));
         let file_lock = self.acquire_file_lock(resource, options, wait_left).await?;
         let handle = LockHandle::new(held, file_lock, self.new_hold(), request);
+        let id = new_lock_id(&self.service, &self.client, &handle.leases(), self.terms.ttl, self.total_hold);
         // Parallel calls may have filled the session meanwhile.
-        let id = self.held().insert(handle).ok_or_else(too_many_locks)?;
+        if !self.held().insert(&id, handle) {
+            return Err(too_many_locks());
+        }
         let mut granted =
             json!({ "lock_id": id, "released_by_itself_after_s": self.terms.max_hold.as_secs() });
+        let mut hints = Vec::new();
+        if !outlasts_sessions(&self.service) {
+            hints.push(ONE_SESSION_HINT);
+        }
         if self
             .project
             .as_ref()
             .is_some_and(|project| resource.contains('*') || project.directory.join(resource).is_dir())
         {
-            granted["hint"] =
-                "A lock covers only this exact name. Others can still lock the files that a pattern \
-                               matches or a directory contains, so lock each file that you change."
-                    .into();
+            hints.push(EXACT_NAME_HINT);
+        }
+        if !hints.is_empty() {
+            granted["hint"] = hints.join(" ").into();
         }
         Ok(granted)
     }
@@ -218,9 +231,9 @@ impl Session {
         if !readers.is_empty() {
             status["readers"] = readers.into();
         }
-        let held = self.held();
-        status["yours"] = match (lock_id, held.is_own(&self.caller, resource)) {
-            (Some(id), _) => held.get(id).is_some_and(|handle| handle.held.lease.resource() == resource),
+        let is_own = self.held().is_own(&self.caller, resource);
+        status["yours"] = match (lock_id, is_own) {
+            (Some(id), _) => self.lease(id).is_ok_and(|lease| lease.resource() == resource),
             (None, None) => false,
             (None, Some(own)) => {
                 status["hint"] = "An agent on this connection holds this lock. It is yours only if your own \

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::excerpts::{Part, excerpt, fit_page};
-use super::partial_reads::Text;
 use super::progress::wait_for;
+use super::proofs::Text;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{encode_value, with_text};
@@ -20,6 +20,7 @@ use crate::service::claim_reads::parse_claim_id;
 use crate::service::client::Right;
 use crate::service::content::{Condition, Content};
 use crate::service::embeddings::Computed;
+use crate::service::history::Kept;
 use crate::service::keys::{checked_client_key, new_idempotency_key};
 use crate::service::memory::describe_and_log;
 use crate::service::reads::{ClaimMemory, Recording};
@@ -62,7 +63,7 @@ struct Update {
     /// Set this if programs read the value: they expect JSON. Plain text is then stored as a JSON string.
     #[serde(default)]
     json: bool,
-    /// The version that memory_read returned, even if the value was null; 0 for a new key.
+    /// The exact `version` that memory_read returned, even if the value was null; 0 for a new key.
     expected_version: u64,
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
@@ -152,8 +153,15 @@ impl Session {
         }
         self.client.require(Right::Read, &arguments.key)?;
         let key = checked_client_key(&arguments.key).map_err(refusal_without_effect)?;
+        let known = match arguments.after_version {
+            None => None,
+            Some(given) => {
+                let stored = self.stored(key).await?;
+                Some(if stored.is_proved_by(key, given) { stored.version } else { given })
+            }
+        };
         let change = async {
-            match arguments.after_version {
+            match known {
                 Some(version) => self.service.memory.changed(key, version).await.map(drop),
                 None => self.service.memory.wait(key).await.map(drop),
             }
@@ -171,33 +179,30 @@ impl Session {
         let fence = self.fence(arguments.lock_id.as_deref())?;
         let mut options = Fetch::default();
         options.fence = fence.as_ref();
-        let lock_reads = self.held().reads(arguments.lock_id.as_deref());
-        let recording =
-            if arguments.part.is_continuation() { Recording::IfUnread } else { Recording::Always };
+        let reader =
+            reader.under_claim(claimed.as_ref()).under_lock(self.held().reads(arguments.lock_id.as_deref()));
         let read = match (arguments.reserve, &arguments.lock_id) {
-            (false, _) => {
-                reader.under_claim(claimed.as_ref()).under_lock(lock_reads).read(options, recording).await
-            }
+            (false, _) => reader.read(options, Recording::Never).await,
             (true, None) => return Err(Refusal::new("rejected", "reserve needs a lock_id.")),
             (true, Some(id)) => {
-                let lease = self.lease(id)?;
-                let lost = async move { _ = lease.lost().await };
-                self.service
-                    .writer(&self.client, &arguments.key)?
-                    .under_claim(claimed.as_ref())
-                    .under_lock(lock_reads)
-                    .reserve(Renewer::Server, options, recording, lost)
-                    .await
+                let writer = self.service.writer(&self.client, &arguments.key)?.under_claim(claimed.as_ref());
+                writer.reserve(Renewer::Server, options, Recording::Never, self.end_of_lock(id)?).await
             }
         };
-        let (item, version) = match read.map_err(refusal_without_effect)? {
+        let (item, shown) = match read.map_err(refusal_without_effect)? {
             Read::Value { value: entry, version } => {
-                (arguments.part.of(entry_json(&entry), "value"), version)
+                let mut item = arguments.part.of(entry_json(&entry), "value");
+                let text = text_of(&entry);
+                let is_whole = arguments.part.continues(&text, &mut item) && text.prove_in(&mut item);
+                (item, is_whole.then_some(version))
             }
-            Read::Missing { version } => (json!({ "value": null, "version": version }), version),
+            Read::Missing { version } => (json!({ "value": null, "version": version }), Some(version)),
             Read::Fenced { seen } => return Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
         };
-        self.partial_reads().note(Text::Value(&arguments.key), version, &item, "value");
+        // A part authorizes no result of the lock or the claim.
+        if let Some(version) = shown {
+            reader.note_shown(version).await.map_err(refusal_without_effect)?;
+        }
         Ok(item)
     }
 
@@ -238,8 +243,8 @@ impl Session {
                 "Truncated values are excerpts. Never write one back; memory_read returns the whole value.",
             );
         }
-        for (entry, item) in page.entries.iter().zip(&items) {
-            self.partial_reads().note(Text::Value(&entry.key), entry.version, item, "value");
+        for (entry, item) in page.entries.iter().zip(&mut items) {
+            text_of(entry).prove_in(item);
         }
         let more = page.more || items.len() < page.entries.len();
         let mut found = json!({ "more": more });
@@ -278,6 +283,7 @@ impl Session {
             value: Some(value.as_bytes()),
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
+            kept: Kept::Value,
         };
         let lock = update.lock_id.as_deref();
         let condition = Condition::Version(update.expected_version);
@@ -285,14 +291,19 @@ impl Session {
         let failed = |error| write_failed(error, &idempotency_key);
         self.refuse_budget(&update.key).await?;
         let stored = self.stored(&update.key).await?;
-        let checked = self.check_replacement(&update.key, &stored, update.expected_version, &update.value);
+        let checked =
+            self.version_to_expect(&update.key, &stored, update.expected_version).and_then(|expected| {
+                Ok((expected, stored.check_replacement(&update.key, expected, &update.value)?))
+            });
         let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
         write.count_as_read();
+        let mut written = value.as_bytes();
         let computed = match &checked {
-            Ok(encoded) => {
-                let value = encoded.as_deref().unwrap_or(value.as_bytes());
-                write.encode_as(0, value);
-                self.required_embeddings(update, value).await
+            Ok((expected, encoded)) => {
+                written = encoded.as_deref().unwrap_or(written);
+                write.encode_as(0, written);
+                write.expect_instead(0, *expected);
+                self.required_embeddings(update, *expected, written).await
             }
             Err(refusal) => Err(refusal.clone()),
         };
@@ -302,7 +313,7 @@ impl Session {
                 write.computed = computed;
                 self.submit(&write, lock, is_keyed).await.map_err(failed)??
             }
-            // A lost lock is the more important answer.
+            // A lost lock is the more important answer. It stays lost, so the write is not committed.
             Err(_) if self.fence(lock).is_err() => {
                 self.submit(&write, lock, is_keyed).await.map_err(failed)??
             }
@@ -312,8 +323,8 @@ impl Session {
         };
         match outcome {
             WriteOutcome::Applied { version } => {
-                self.partial_reads().note_whole(Text::Value(&update.key), version);
-                let mut applied = json!({ "version": version });
+                let proof = Text::new(&update.key, version, value.as_bytes()).proof();
+                let mut applied = json!({ "version": if writer.may_read() { proof } else { version } });
                 if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
                 }
@@ -321,9 +332,9 @@ impl Session {
             }
             WriteOutcome::Conflict { key, value, version, reserved } => {
                 let current = with_text(json!({ "version": version }), "value", value.as_deref());
-                let current = excerpt(current, "value");
-                if writer.may_read() {
-                    self.partial_reads().note(Text::Value(key), version, &current, "value");
+                let mut current = excerpt(current, "value");
+                if let Some(value) = &value {
+                    Text::new(key, version, value).prove_in(&mut current);
                 }
                 Err(conflict(current, reserved, writer.may_read()))
             }
@@ -335,12 +346,17 @@ impl Session {
         }
     }
 
-    async fn required_embeddings(&self, update: &Update, value: &[u8]) -> Result<Option<Computed>, Refusal> {
+    async fn required_embeddings(
+        &self,
+        update: &Update,
+        expected: u64,
+        value: &[u8],
+    ) -> Result<Option<Computed>, Refusal> {
         if update.embedding.is_some() {
             return Ok(None);
         }
         let store = &**self.service.memory.store();
-        let replaced = (update.key.as_str(), update.expected_version);
+        let replaced = (update.key.as_str(), expected);
         Ok(self.service.embeddings.required(store, replaced, &update.value, value).await?)
     }
 
@@ -398,6 +414,10 @@ pub(super) fn write_failed(error: StoreError, idempotency_key: &str) -> Refusal 
     Refusal::new("unknown", hint)
         .retry_after(1)
         .with(json!({ "idempotency_key": idempotency_key, "cause": describe_and_log(&error) }))
+}
+
+fn text_of(entry: &Entry) -> Text {
+    Text::new(&entry.key, entry.version, &entry.value)
 }
 
 fn entry_json(entry: &Entry) -> Value {

@@ -3,16 +3,37 @@
 use redfence::memory::{Read, StoreError};
 use serde_json::json;
 
-use super::partial_reads::Text;
+use super::proofs::Text;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{container, is_json, json_error};
+use crate::service::client::Right;
 use crate::service::keys::checked_client_key;
 
 /// What a key has before a write.
 pub(super) struct Stored {
     pub(super) value: Option<Vec<u8>>,
     pub(super) version: u64,
+}
+
+impl Stored {
+    /// Whether a result has given this `version` together with the whole value.
+    pub(super) fn is_proved_by(&self, key: &str, version: u64) -> bool {
+        self.value.as_ref().is_some_and(|value| Text::new(key, self.version, value).proof() == version)
+    }
+
+    /// Checks a write of `text` that expects a version. Returns what to store, if that is not the text as given.
+    pub(super) fn check_replacement(
+        &self,
+        key: &str,
+        expected: u64,
+        text: &str,
+    ) -> Result<Option<Vec<u8>>, Refusal> {
+        // At another version, the write meets a conflict or has been applied.
+        let Some(old) = self.value.as_ref().filter(|_| self.version == expected) else { return Ok(None) };
+        fit(old, text)
+            .map_err(|problem| rejected(key, format!("The value of {key:?} {problem} Nothing was written.")))
+    }
 }
 
 impl Session {
@@ -28,25 +49,32 @@ impl Session {
         }
     }
 
-    /// Checks a write of `text` that expects a version. Returns what to store, if that is not the text as given.
-    pub(super) fn check_replacement(
-        &self,
-        key: &str,
-        stored: &Stored,
-        expected: u64,
-        text: &str,
-    ) -> Result<Option<Vec<u8>>, Refusal> {
-        let Some(old) = &stored.value else { return Ok(None) };
-        let with_key = |refusal: Refusal| refusal.with(json!({ "key": key }));
-        self.partial_reads().check(Text::Value(key), stored.version).map_err(with_key)?;
-        // At another version, the write meets a conflict or has been applied.
-        if stored.version != expected {
-            return Ok(None);
+    /// The version that a write expects in the store, if the model has `given` this one. A caller that may read the
+    /// value must prove that it was shown the whole.
+    pub(super) fn version_to_expect(&self, key: &str, stored: &Stored, given: u64) -> Result<u64, Refusal> {
+        if stored.is_proved_by(key, given) {
+            return Ok(stored.version);
         }
-        fit(old, text).map_err(|problem| {
-            with_key(Refusal::new("rejected", format!("The value of {key:?} {problem} Nothing was written.")))
-        })
+        if given != stored.version {
+            // The write must meet a conflict, unless it is a repetition, so it expects a version that cannot come.
+            return Ok(if stored.version == 0 { i64::MAX.cast_unsigned() } else { 0 });
+        }
+        // No read shows a binary value, and its replacement has a refusal of its own.
+        let has_text = stored.value.as_deref().is_some_and(|value| str::from_utf8(value).is_ok());
+        if !has_text || !self.client.can(Right::Read, key) {
+            return Ok(given);
+        }
+        let hint = format!(
+            "This version does not come from a read of the whole value of {key:?}, and this call could delete what you \
+             have not seen. Nothing was written. Use memory_edit to change a passage. Or call memory_read without \
+             max_bytes, or follow each next_offset to the end, and pass the version of that last result."
+        );
+        Err(rejected(key, hint))
     }
+}
+
+fn rejected(key: &str, hint: String) -> Refusal {
+    Refusal::new("rejected", hint).with(json!({ "key": key }))
 }
 
 /// Keeps a value readable for the programs that use it.

@@ -103,7 +103,7 @@ impl From<UpdateError> for Refusal {
 /// Builds a tool's result. It always lists the caller's locks, because a model otherwise forgets them.
 pub(super) fn tool_result(
     result: Result<Value, Refusal>,
-    locks: Value,
+    locks: Vec<Value>,
     lost_claims: Vec<Value>,
 ) -> CallToolResult {
     let (mut document, failed) = match result {
@@ -111,7 +111,7 @@ pub(super) fn tool_result(
         Err(refusal) => (serde_json::to_value(refusal).unwrap_or_default(), true),
     };
     if let Some(document) = document.as_object_mut() {
-        document.insert("locks_held".to_owned(), locks);
+        document.insert("locks_held".to_owned(), locks.into());
         if !lost_claims.is_empty() {
             document.insert("claims_lost".to_owned(), lost_claims.into());
         }

@@ -10,6 +10,7 @@ use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::encode_value;
 use crate::service::client::Right;
+use crate::service::history::Kept;
 use crate::service::results::TaskResult;
 use crate::service::write::{Write, WriteOutcome};
 
@@ -92,7 +93,8 @@ impl Session {
         let mut results = Vec::new();
         for NewResult { key, value, json, expected_version } in given {
             let value = encode_value(value, *json).into_bytes();
-            results.push(TaskResult::new(&self.client, key.clone(), value, *expected_version)?);
+            let result = TaskResult::new(&self.client, key.clone(), value, *expected_version)?;
+            results.push(TaskResult { kept: Kept::Value, ..result });
         }
         Ok(results)
     }
@@ -108,18 +110,21 @@ impl Session {
         for (index, given) in call.results.iter().enumerate() {
             let key = given.key.as_str();
             let stored = self.stored(key).await?;
-            let read = write.read_version(index).await.map_err(refusal_without_effect)?;
-            // No value has version 0, so an unread result replaces none.
-            let without_value = if stored.value.is_none() { stored.version } else { 0 };
-            let expected = given.expected_version.or(read).unwrap_or(without_value);
-            if given.expected_version.is_none() {
+            let expected = if let Some(version) = given.expected_version {
+                let expected = self.version_to_expect(key, &stored, version)?;
+                write.expect_instead(index, expected);
+                expected
+            } else {
+                let read = write.read_version(index).await.map_err(refusal_without_effect)?;
+                // No value has version 0, so an unread result replaces none.
+                let expected = read.unwrap_or(if stored.value.is_none() { stored.version } else { 0 });
                 write.set_read_version(index, expected);
                 if expected != stored.version && stored.value.is_some() {
                     checked.unread.push(key);
-                    continue;
                 }
-            }
-            let encoded = self.check_replacement(key, &stored, expected, &given.value)?;
+                expected
+            };
+            let encoded = stored.check_replacement(key, expected, &given.value)?;
             checked.encoded.extend(encoded.map(|value| (index, value)));
         }
         Ok(checked)
@@ -141,7 +146,7 @@ impl Session {
             format!("{key:?} has changed since you read it")
         } else {
             format!(
-                "{key:?} has a value that you have not read with your claim_id, or that has changed since"
+                "{key:?} has a value that you have not read whole with your claim_id, or that has changed since"
             )
         };
         let ids = if call.lock_id.is_some() { "claim_id and lock_id" } else { "claim_id" };

@@ -1,11 +1,9 @@
-//! One MCP session: its locks and claims, and the dispatch of its tool calls.
+//! One MCP session, and the dispatch of its tool calls.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use redfence::memory::Fence;
-use redfence::{LostReason, ReleaseOutcome};
 use rmcp::handler::server::router::tool::ToolRouter;
 use rmcp::handler::server::tool::ToolCallContext;
 use rmcp::model::{
@@ -16,13 +14,13 @@ use rmcp::service::RequestContext;
 use rmcp::{ErrorData, RoleServer, ServerHandler, tool_handler};
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::JoinSet;
 
 use super::caller::{Caller, RecentCalls};
 use super::claims::HeldClaims;
-use super::held::{HeldLocks, LockHandle};
+use super::held::HeldLocks;
 use super::hold::HoldDeadline;
-use super::partial_reads::PartialReads;
+use super::holdings::Holdings;
+use super::lock_ids::BorrowedLock;
 use super::project::Project;
 use super::result::{Refusal, tool_result};
 use super::retention::ResultBudget;
@@ -30,9 +28,6 @@ use super::settings::{Terms, Tools};
 use super::{arguments, call_size, paths};
 use crate::service::Service;
 use crate::service::client::Client;
-
-/// How long releases may take when the session ends.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long extensions can keep a lock over stdio, unless a single hold (`Terms::max_hold`) is longer.
 const TOTAL_HOLD: Duration = Duration::from_hours(24);
@@ -43,6 +38,8 @@ const INSTRUCTIONS: &str = "Locks and shared memory for several agents. To add t
     that is long-running or has external side effects, and release it as soon as the work is done. Never work on \
     a resource whose lock you failed to acquire. Other agents may share this connection, and locks_held can list \
     their locks: you hold only a lock whose lock_id your own lock_acquire returned.";
+
+pub(super) type FirstCallListener = Arc<dyn Fn(&RequestContext<RoleServer>, &Arc<Holdings>) + Send + Sync>;
 
 /// The state of one session. Each call runs on a clone, which shares that state.
 #[derive(Clone)]
@@ -57,9 +54,11 @@ pub(crate) struct Session {
     pub(super) total_hold: Duration,
     /// If set, lock names are paths relative to this directory.
     pub(super) project: Option<Arc<Project>>,
-    held: Arc<Mutex<HeldLocks>>,
-    claims: Arc<Mutex<HeldClaims>>,
-    partial_reads: Arc<Mutex<PartialReads>>,
+    pub(super) holdings: Arc<Holdings>,
+    /// The lock of that call's `lock_id`, if another session has acquired it.
+    pub(super) borrowed: Option<Arc<BorrowedLock>>,
+    /// Learns of the session's first call, if that must be known for its end.
+    on_first_call: Option<FirstCallListener>,
     recent_calls: Arc<RecentCalls>,
     tools: ToolRouter<Self>,
     max_version: ProtocolVersion,
@@ -79,9 +78,9 @@ impl Session {
             caller: Caller::default(),
             total_hold: TOTAL_HOLD.max(terms.max_hold),
             project: None,
-            held: Arc::default(),
-            claims: Arc::default(),
-            partial_reads: Arc::default(),
+            holdings: Arc::default(),
+            borrowed: None,
+            on_first_call: None,
             recent_calls: Arc::default(),
             tools: ToolRouter::new(),
             max_version: ProtocolVersion::LATEST,
@@ -107,15 +106,17 @@ impl Session {
     }
 
     /// Adapts the session to HTTP. It offers an older MCP version there, because the newest has no sessions,
-    /// and every lock belongs to one.
+    /// and a session renews its locks.
     #[cfg(feature = "serve")]
     pub(super) fn over_http(
         self,
         permit: OwnedSemaphorePermit,
         retention: ResultBudget,
         total_hold: Duration,
+        on_first_call: FirstCallListener,
     ) -> Self {
         Self {
+            on_first_call: Some(on_first_call),
             total_hold,
             max_version: ProtocolVersion::LATEST_WITH_INITIALIZE,
             is_over_http: true,
@@ -126,15 +127,11 @@ impl Session {
     }
 
     pub(super) fn held(&self) -> MutexGuard<'_, HeldLocks> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holdings.locks()
     }
 
     pub(super) fn claims(&self) -> MutexGuard<'_, HeldClaims> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn partial_reads(&self) -> MutexGuard<'_, PartialReads> {
-        self.partial_reads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holdings.claims()
     }
 
     pub(super) fn new_hold(&self) -> Arc<HoldDeadline> {
@@ -147,68 +144,13 @@ impl Session {
         if let Some(granted) = result.as_ref().ok().and_then(|result| result["lock_id"].as_str()) {
             caller.lock_id = Some(granted.to_owned());
         }
-        let locks = self.held().list(&caller);
+        let mut locks = self.held().list(&caller);
+        locks.extend(self.borrowed.as_ref().and_then(|borrowed| borrowed.listed()));
         let lost_claims = self.claims().take_losses(&caller.agent);
         match &self.retention {
             Some(retention) => tool_result(retention.admit(result), locks, lost_claims),
             None => tool_result(result, locks, lost_claims),
         }
-    }
-
-    /// Asks the nodes whether a lock is still held, since its renewal notices a `break` only later. If they
-    /// cannot say, its known validity decides.
-    pub(super) async fn verify(&self, lock_id: Option<&str>) {
-        let Some(id) = lock_id else { return };
-        for lease in self.leases(id).unwrap_or_default() {
-            if self.service.locks.is_known_lost(&lease).await {
-                self.held().mark_lost(id, LostReason::QuorumGone);
-            }
-        }
-    }
-
-    /// The fence for store requests, if the call names a lock.
-    pub(super) fn fence(&self, lock_id: Option<&str>) -> Result<Option<Fence>, Refusal> {
-        let Some(id) = lock_id else { return Ok(None) };
-        let held = self.held();
-        let handle = held.get(id).ok_or_else(not_held)?;
-        Ok(self.service.fence_of(&handle.held))
-    }
-
-    /// The lease behind a `lock_id`. It does not keep the lock alive.
-    pub(super) fn lease(&self, id: &str) -> Result<redfence::Lease, Refusal> {
-        self.held().get(id).map(|handle| handle.held.lease.clone()).ok_or_else(not_held)
-    }
-
-    /// The same, followed by the lease of the file's own lock if the `lock_id` includes that.
-    pub(super) fn leases(&self, id: &str) -> Result<Vec<redfence::Lease>, Refusal> {
-        self.held().get(id).map(LockHandle::leases).ok_or_else(not_held)
-    }
-
-    pub(super) async fn release(&self, id: &str) -> Result<&'static str, Refusal> {
-        let handle = self.held().remove(id).ok_or_else(not_held)?;
-        // This comes first, so that the next agent does not wait for it.
-        if let Some(file_lock) = &handle.file_lock
-            && self.service.leases.release(file_lock).await == ReleaseOutcome::NotHeld
-        {
-            return Err(not_held());
-        }
-        let outcome = self.service.leases.release(&handle.held).await;
-        self.service.reservations.release(self.service.fence_of(&handle.held)).await;
-        match outcome {
-            ReleaseOutcome::Released => Ok("released"),
-            ReleaseOutcome::NotHeld => Err(not_held()),
-            _ => Ok("too few nodes answered: the lock expires in a few seconds"),
-        }
-    }
-
-    /// Releases all locks and renewed claims, after the client has disconnected or a signal has interrupted the server.
-    pub(super) async fn release_all(&self, is_interrupted: bool) {
-        let held = std::mem::take(&mut *self.held());
-        drop(held);
-        let releases: JoinSet<_> =
-            self.claims().remove_all().into_iter().map(|claim| claim.give_back(is_interrupted)).collect();
-        let given = tokio::time::timeout(DRAIN_TIMEOUT, releases.join_all());
-        let _ = tokio::join!(given, self.service.locks.drain(DRAIN_TIMEOUT));
     }
 }
 
@@ -232,7 +174,12 @@ impl ServerHandler for Session {
         mut request: CallToolRequestParams,
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
-        let session = match Caller::take(&mut request) {
+        if self.holdings.count_call()
+            && let Some(listener) = &self.on_first_call
+        {
+            listener(&context, &self.holdings);
+        }
+        let mut session = match Caller::take(&mut request) {
             Ok(caller) => Self { caller, ..self.clone() },
             Err(refusal) => return Ok(self.respond(Err(refusal)).into()),
         };
@@ -255,6 +202,9 @@ impl ServerHandler for Session {
                 return Ok(session.respond(Err(refusal)).into());
             }
             mismatch = arguments::mismatch(&route.attr, given);
+        }
+        if let Err(refusal) = session.borrow_lock().await {
+            return Ok(session.respond(Err(refusal)).into());
         }
         let digest = RecentCalls::digest(&session.caller, &request);
         let uses_store = !request.name.starts_with("lock_");

@@ -11,12 +11,17 @@ pub(super) fn is_json(text: &str) -> bool {
 }
 
 pub(super) fn json_error(text: &str) -> Option<serde_json::Error> {
-    serde_json::from_str::<IgnoredAny>(text).err()
+    serde_json::from_str::<IgnoredAny>(without_mark(text)).err()
+}
+
+/// Python reads JSON with a byte order mark, which Windows programs write.
+fn without_mark(text: &str) -> &str {
+    text.strip_prefix('\u{feff}').unwrap_or(text)
 }
 
 /// What a valid JSON document is, if it is a list or an object.
 pub(super) fn container(document: &str) -> Option<&'static str> {
-    match document.trim_start().chars().next()? {
+    match without_mark(document).trim_start().chars().next()? {
         '[' => Some("list"),
         '{' => Some("object"),
         _ => None,
@@ -44,12 +49,13 @@ pub(super) fn with_text(mut result: Value, field: &str, stored: Option<&[u8]>) -
 }
 
 /// In JSON, decodes the escapes that Python writes for all characters outside ASCII. They cost many tokens.
+/// It also drops a byte order mark.
 pub(super) fn unescaped(text: &str) -> String {
-    if !text.contains("\\u") || !is_json(text) {
+    let mut rest = without_mark(text);
+    if (rest == text && !text.contains("\\u")) || !is_json(text) {
         return text.to_owned();
     }
     let mut decoded = String::with_capacity(text.len());
-    let mut rest = text;
     while let Some(start) = rest.find('\\') {
         let (before, escaped) = rest.split_at(start);
         decoded.push_str(before);
@@ -87,6 +93,8 @@ mod tests {
     fn escapes_are_decoded_only_in_json_and_keep_its_meaning() {
         let stored = r#"{"\u0447": "\ud83d\ude00 \\u0447 \u0022 \n \ud83d\u0447", "n": 1.0}"#;
         assert_eq!(unescaped(stored), r#"{"ч": "😀 \\u0447 \u0022 \n \ud83dч", "n": 1.0}"#);
+        assert_eq!(unescaped("\u{feff}[1]"), "[1]");
+        assert_eq!(unescaped("\u{feff}plain"), "\u{feff}plain");
         assert_eq!(unescaped(r"plain \u0447"), r"plain \u0447");
     }
 }

@@ -59,6 +59,7 @@ impl<'a> RequestClass<'a> {
                 | "/v1/tasks/{queue}/dead"
                 | "/v1/tasks/{queue}/open",
             ) => Self::Read(&capacity.page_reads),
+            ("GET" | "HEAD", "/v1/history/{key}") => Self::Read(&capacity.page_reads),
             (_, "/v1/locks" | "/v1/overview") => Self::Read(&capacity.lock_listings),
             (_, "/v1/leases" | "/v1/leases/batch" | "/v1/leaders/{election}" | "/mcp") => Self::Inline,
             (

@@ -6,11 +6,11 @@ use std::time::Duration;
 use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 
-use super::lease_id::LeaseId;
 use super::portable::{FoundLease, PortableHandle, QueuedUpdate, Registry};
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
+use crate::service::lease_id::LeaseId;
 use crate::service::leases::{LeaseOptions, LocalLease, Origin, capped_ttl};
 use crate::service::locks::{LockTarget, NotAcquired};
 

@@ -12,7 +12,7 @@
 //! | Leases | `parked`, `release`, `lease`, `portable`, `observers`, `min_hold` | Waits and leases that outlast a request |
 //! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
 //! | Transport | `listen`, `observe`, `capacity`, `buffers`, `connections` | Sockets, telemetry, limits |
-//! | Formats | `problem`, `blob`, `lease_id`, `claim`, `error`, `address` | Errors, IDs and encodings |
+//! | Formats | `problem`, `blob`, `claim`, `error`, `address` | Errors, IDs and encodings |
 //!
 //! # Details of the HTTP interface
 //!
@@ -60,7 +60,6 @@ mod connections;
 mod error;
 mod headers;
 mod lease;
-mod lease_id;
 mod listen;
 mod middleware;
 mod min_hold;
@@ -136,6 +135,8 @@ pub struct Options {
     pub max_buffered: usize,
     /// Maximum number of sessions at `/mcp`.
     pub max_sessions: usize,
+    /// How long the [history](redfence::memory::recipes::History) keeps what a write has erased. Zero keeps nothing.
+    pub history: Duration,
     /// Links the span of a request to the caller's trace.
     pub join_trace: Option<JoinTrace>,
     /// Names accepted in the `Host` header, besides IP addresses and `localhost`.
@@ -171,6 +172,7 @@ impl Default for Options {
             max_connections: 10_000,
             max_buffered: 64 << 20,
             max_sessions: 500,
+            history: redfence::memory::recipes::History::DEFAULT_PERIOD,
             join_trace: None,
             hosts: Vec::new(),
             #[cfg(feature = "mcp")]
@@ -255,8 +257,8 @@ impl Server {
         shutdown: impl Future<Output = ()>,
     ) {
         let health = options.health.unwrap_or_else(|| HealthCheck::new(locks.clone()).with_store(&store));
-        let service =
-            Arc::new(Service::new(locks, store, clock, options.max_leases).with_embedder(options.embedder));
+        let service = Service::new(locks, store, clock, options.max_leases);
+        let service = Arc::new(service.with_embedder(options.embedder).with_history(options.history));
         let stop = service.stop.clone();
         // The background tasks must also end if this future is dropped.
         let _stop_on_drop = stop.clone().drop_guard();

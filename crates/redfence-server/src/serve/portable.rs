@@ -19,9 +19,9 @@ use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome, Timestamp};
 use redfence_proto::memory::lease_check;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::lease_id::{LeaseId, LeasePayload, Signature, is_secret};
 use crate::service::Service;
 use crate::service::client::Client;
+use crate::service::lease_id::{LeaseId, LeasePayload, Signature, is_secret};
 use crate::service::leases::{LeaseOptions, ROUND_TRIP_MARGIN, capped_ttl};
 
 /// How many ended leases are remembered, to tell their clients the reason.
@@ -136,7 +136,7 @@ impl Registry {
         let ttl = capped_ttl(options.ttl, options.max_hold);
         let left = options.max_hold.saturating_sub(lease.age());
         let hold = if ttl < options.ttl { left.min(lease.remaining()) } else { left };
-        let hold_until = self.wall_clock().saturating_add(hold);
+        let hold_until = self.service.wall_clock().saturating_add(hold);
         let payload =
             LeasePayload { lock_name: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
         Some(self.register(payload.sign(lease.owner(), &client.name), Arc::new(lease), permit))
@@ -201,7 +201,7 @@ impl Registry {
             // The caller repeats the lookup, whatever this reports. Boxed to keep every other lookup small.
             let _ = Box::pin(self.service.locks.release_owner(lock_name, *owner)).await;
         }
-        let overdue = (*hold_until <= self.wall_clock()).then_some(LostReason::MaxHold);
+        let overdue = (*hold_until <= self.service.wall_clock()).then_some(LostReason::MaxHold);
         match resumed {
             Ok(lease) => Ok(FoundLease::Resumed(self.new_handle(id, Arc::new(lease)))),
             Err(error @ ExtendError::NoQuorum { .. }) if overdue.is_none() => Err(error),
@@ -219,10 +219,6 @@ impl Registry {
             created: self.service.clock.now(),
             last_checked: AtomicU64::new(0),
         })
-    }
-
-    fn wall_clock(&self) -> Duration {
-        Duration::from_millis(self.service.clock.unix_micros() / 1_000)
     }
 
     fn entries(&self) -> MutexGuard<'_, RegistryEntries> {
@@ -421,7 +417,7 @@ impl PortableHandle {
     }
 
     pub(super) fn hold_left(&self) -> Duration {
-        self.id.payload.hold_until.saturating_sub(self.registry.wall_clock())
+        self.id.payload.hold_until.saturating_sub(self.registry.service.wall_clock())
     }
 
     fn expiry_reason(&self) -> LostReason {

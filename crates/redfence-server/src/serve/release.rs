@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::lease::{ClientLease, ClientLeases, Lookup};
-use super::lease_id::LeaseId;
 use crate::service::client::Client;
+use crate::service::lease_id::LeaseId;
 use crate::service::update_queues::UpdateQueues;
 
 const LOOKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };

@@ -117,11 +117,6 @@ impl ClaimReads {
         self.commit(&[Change { key, read, expected: None }]).await.map(drop)
     }
 
-    /// An existing record stays.
-    pub(super) async fn insert(&self, key: &str, read: ReadVersion) -> Result<(), StoreError> {
-        self.commit(&[Change { key, read, expected: Some(0) }]).await.map(drop)
-    }
-
     /// Stores reads that were derived from the `loaded` records, in one commit. A record that another request has
     /// changed since stays, because that may have been a read of a higher rank.
     pub(super) async fn update(

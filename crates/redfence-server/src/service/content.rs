@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use redfence::memory::{Expiry, Put};
 
+use super::history::Kept;
+
 /// When to write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
@@ -20,6 +22,8 @@ pub(crate) struct Content<'a> {
     pub(crate) embeddings: Option<&'a [Vec<f32>]>,
     /// `Some(None)` never expires.
     pub(crate) ttl_ms: Option<Option<u64>>,
+    /// It needs a version, and is no part of the request's digest.
+    pub(crate) kept: Kept<'a>,
 }
 
 impl<'a> Content<'a> {
@@ -39,7 +43,7 @@ impl<'a> Content<'a> {
     /// Describes the write for its idempotency key. Stores keep a digest of this encoding, so servers of all
     /// versions must agree on it.
     pub(super) fn request(&self, condition: Condition) -> Vec<u8> {
-        let Self { value, embeddings, ttl_ms } = *self;
+        let Self { value, embeddings, ttl_ms, .. } = *self;
         let shape: Option<Vec<_>> = embeddings.map(|all| all.iter().map(Vec::len).collect());
         let absent = condition == Condition::Absent;
         let head =

@@ -1,84 +1,84 @@
-//! Drops the store's expired values and operation IDs and the reads of ended claims, and measures what remains of removed keys.
+//! The records of what clients' writes erase.
 
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use futures_util::StreamExt;
+use redfence::memory::recipes::{History, Passage, PendingRecord};
+use redfence::memory::{Action, MAX_VALUE_BYTES, Put, StoreError};
 
-use redfence::memory::{SharedMemory, Store, StoreError};
+use super::Service;
+use super::client::{Client, Forbidden, Right};
+use super::puts::Part;
+use super::versions::without_effect;
+use super::write_log::Author;
 
-use super::claim_reads;
+/// How many keys of one write have their histories erased at once.
+const CONCURRENT_KEYS: usize = 8;
 
-#[cfg(feature = "serve")]
-const REMOVED_KEYS: &str = "redfence_store_removed_keys";
+/// What a write keeps of the text that it erases.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Kept<'a> {
+    #[default]
+    Nothing,
+    Value,
+    Passage(Passage<'a>),
+}
 
-const FIRST_PURGE: Duration = Duration::from_secs(60);
-const INTERVAL: Duration = Duration::from_mins(10);
-
-/// Small enough that other clients' writes get their turn between two batches.
-const BATCH_SIZE: usize = 100;
-
-/// Ends after the store is dropped.
-pub(super) async fn purge_periodically(store: Weak<dyn Store>) {
-    tokio::time::sleep(FIRST_PURGE).await;
-    let mut failing = false;
-    while let Some(store) = store.upgrade() {
-        let purged = purge(&*store).await;
-        if let (Err(error), false) = (&purged, failing) {
-            tracing::warn!(store = store.name(), error = error.with_causes(), "cannot purge the store");
-        }
-        failing = purged.is_err();
-        if let Err(error) = claim_reads::forget_ended(&SharedMemory::shared(Arc::clone(&store))).await {
-            tracing::debug!(
-                store = store.name(),
-                error = error.with_causes(),
-                "cannot drop the reads of ended claims"
-            );
-        }
-        #[cfg(feature = "serve")]
-        measure_removed_keys(&*store).await;
-        drop(store);
-        tokio::time::sleep(INTERVAL).await;
+impl Service {
+    /// It needs both rights, so that a mere reader never sees what was redacted.
+    pub(crate) fn history(&self, client: &Client, key: &str) -> Result<History, Forbidden> {
+        client.require(Right::Read, key)?;
+        client.require(Right::Write, key)?;
+        Ok(History::new(self.memory.clone(), key))
     }
-}
 
-/// Writes reclaim only a few expired values each, so an idle store would keep the rest.
-async fn purge(store: &dyn Store) -> Result<(), StoreError> {
-    store.purge_history().await?;
-    while store.purge_expired(BATCH_SIZE).await? == BATCH_SIZE {}
-    Ok(())
-}
-
-#[cfg(feature = "serve")]
-async fn measure_removed_keys(store: &dyn Store) {
-    match store.count_removed().await {
-        Ok(Some(count)) => {
-            metrics::describe_gauge!(
-                REMOVED_KEYS,
-                "Removed or expired keys that keep their versions and tokens."
-            );
-            metrics::gauge!(REMOVED_KEYS).set(count as f64);
+    /// The records for a commit of these `values`, each from a read of exactly the version that it expects. Together
+    /// they are about as large as one value can be.
+    pub(super) async fn prepare_records(
+        &self,
+        author: Author<'_>,
+        parts: &[Part<'_>],
+        values: &[Put<'_>],
+    ) -> Result<Vec<PendingRecord>, StoreError> {
+        let mut records = Vec::new();
+        let mut room = MAX_VALUE_BYTES;
+        for (part, put) in parts.iter().zip(values) {
+            let passage = match part.kept {
+                Kept::Nothing => continue,
+                Kept::Value => None,
+                Kept::Passage(passage) => Some(passage),
+            };
+            let history = History::new(self.memory.clone(), put.key).period(self.history_period);
+            let history = history.writer(&author.client.name, author.agent);
+            // Boxed to keep the future of every other write small.
+            if let Some(record) =
+                Box::pin(history.prepare(put, passage, room)).await.map_err(without_effect)?
+            {
+                room = room.saturating_sub(record.bytes());
+                records.push(record);
+            }
         }
-        Ok(None) => {}
-        Err(error) => {
-            tracing::debug!(store = store.name(), error = error.with_causes(), "cannot count removed keys")
-        }
+        Ok(records)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use redfence::memory::{Expiry, InProcessStore, Put, Read, new_operation};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_purge_reclaims_every_expired_value() {
-        let store = InProcessStore::default();
-        let keys: Vec<_> = (0..BATCH_SIZE * 2 + 1).map(|number| number.to_string()).collect();
-        let expiry = Expiry::After(Duration::from_millis(1));
-        let puts: Vec<_> = keys.iter().map(|key| Put::set(key, b"receipt").expiry(expiry)).collect();
-        store.commit(&puts, new_operation()).await.unwrap();
-        while matches!(store.read("0", None).await.unwrap(), Read::Value { .. }) {}
-        purge(&store).await.unwrap();
-        assert_eq!(store.purge_expired(usize::MAX).await.unwrap(), 0);
+    /// Erases the histories of the keys that an applied write has removed. `version` is the store's answer, which
+    /// describes only a write of a single value.
+    ///
+    /// A failure is reported as an unknown outcome, so that the client resends the write, which erases them again.
+    pub(super) async fn erase_histories(
+        &self,
+        parts: &[Part<'_>],
+        version: Option<u64>,
+    ) -> Result<(), StoreError> {
+        let mut erasures = Vec::new();
+        for Part { put, .. } in parts.iter().filter(|part| part.put.action == Action::Remove) {
+            let history = History::new(self.memory.clone(), put.key);
+            let removed_at = version.or(put.expected.map(|expected| expected + 1)).unwrap_or(0);
+            erasures.push(Box::pin(async move { history.erase_before(removed_at).await }));
+        }
+        let mut erasing = futures_util::stream::iter(erasures).buffer_unordered(CONCURRENT_KEYS);
+        while let Some(erased) = erasing.next().await {
+            let store = self.memory.store().name().to_owned();
+            erased.map_err(|error| StoreError::Unknown { store, source: error.into() })?;
+        }
+        Ok(())
     }
 }

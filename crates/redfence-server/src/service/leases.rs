@@ -15,7 +15,7 @@ use redfence::lock::error::ExtendError;
 use redfence::lock::{LockState, Overview};
 use redfence::memory::{Fence, new_operation};
 use redfence::{Lease, LockGuard, LostReason, ReleaseOutcome, Timestamp};
-use redfence_proto::Drift;
+use redfence_proto::{Drift, Ttl};
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +31,11 @@ pub(crate) const ROUND_TRIP_MARGIN: Duration = Duration::from_millis(250);
 pub(crate) fn capped_ttl(ttl: Duration, hold: Duration) -> Duration {
     let needed = Drift::default().ttl_left(hold).saturating_add(ROUND_TRIP_MARGIN);
     Duration::from_millis(ttl.min(needed).as_millis() as u64)
+}
+
+/// The TTL with which a lock stays valid for `hold`, without another extension.
+pub(crate) fn ttl_for(hold: Duration) -> Duration {
+    capped_ttl(Ttl::MAX.as_duration(), hold)
 }
 
 /// Which process granted a lease.
@@ -245,6 +250,18 @@ impl LocalLeases {
         {
             *guard = None;
         }
+    }
+
+    /// Extends an automatically renewed lease to last for `hold`, and forgets it. Nothing here releases it then, since
+    /// another server may extend it. If the nodes do not answer within `timeout`, it ends with its present TTL.
+    pub(crate) async fn leave_for(&self, held: &LocalLease, hold: Duration, timeout: Duration) {
+        self.held().remove(&held.id);
+        let Some(guard) = held.guard.write().await.take() else { return };
+        // The automatic extension can overtake this one.
+        let extending =
+            async { while let Err(ExtendError::Overtaken) = guard.extend(ttl_for(hold)).await {} };
+        let _ = tokio::time::timeout(timeout, extending).await;
+        guard.forget();
     }
 
     /// Leaves all locks to expire at shutdown, because their clients may keep working until their deadlines.

@@ -113,6 +113,11 @@ impl<'a> Reader<'a> {
         Ok(read)
     }
 
+    /// Records that the client has been shown the whole value of this version.
+    pub(crate) async fn note_shown(&self, version: u64) -> Result<(), StoreError> {
+        self.reads.note_version(self.key, version, Recording::Always).await
+    }
+
     /// Runs a [`Search`] with this key as the prefix.
     pub(crate) async fn search(
         &self,

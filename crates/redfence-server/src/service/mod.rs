@@ -13,13 +13,15 @@ pub(crate) mod embeddings;
 mod guard_queues;
 pub(crate) mod guarded_write;
 pub(crate) mod heirs;
-mod history;
+pub(crate) mod history;
 pub(crate) mod json_size;
 pub(crate) mod keys;
+pub(crate) mod lease_id;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod memory;
 mod priorities;
+mod purge;
 mod puts;
 pub(crate) mod reads;
 mod recipes;
@@ -47,6 +49,7 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::clock::Clock;
+use redfence::memory::recipes::History;
 use redfence::memory::{SharedMemory, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -68,6 +71,8 @@ pub(crate) struct Service {
     pub(crate) locks: DistributedLock,
     pub(crate) memory: SharedMemory,
     pub(crate) embeddings: embeddings::Embeddings,
+    /// How long the records of erased text are kept. Zero keeps none.
+    pub(crate) history_period: Duration,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) turns: Turns,
     guard_queues: GuardQueues,
@@ -89,7 +94,7 @@ impl Service {
         max_leases: usize,
     ) -> Self {
         let stop = CancellationToken::new();
-        let purging = history::purge_periodically(Arc::downgrade(&store));
+        let purging = purge::purge_periodically(Arc::downgrade(&store));
         tokio::spawn(stop.clone().run_until_cancelled_owned(purging));
         let memory = SharedMemory::shared(store).with_locks(locks.clone());
         let reservations = Reservations::new(Arc::clone(memory.store()), Arc::clone(&clock), stop.clone());
@@ -103,6 +108,7 @@ impl Service {
             clock,
             memory,
             embeddings: embeddings::Embeddings::default(),
+            history_period: History::DEFAULT_PERIOD,
             reservations: Arc::new(reservations),
             locks,
             workers: StoreWorkers::start(),
@@ -118,6 +124,15 @@ impl Service {
         }
         self.embeddings = embeddings::Embeddings::new(embedder);
         self
+    }
+
+    pub(crate) fn with_history(self, history_period: Duration) -> Self {
+        Self { history_period, ..self }
+    }
+
+    /// The time since 1970, in whole milliseconds.
+    pub(crate) fn wall_clock(&self) -> Duration {
+        Duration::from_millis(self.clock.unix_micros() / 1_000)
     }
 
     /// Drops the store before the process can exit, so that SQLite checkpoints its log.

@@ -2,12 +2,14 @@
 
 use std::sync::OnceLock;
 
+use redfence::memory::recipes::PendingRecord;
 use redfence::memory::{Action, EmbeddingSource, Embeddings, Expiry, Fence, Put, SourceState, StoreError};
 use redfence_proto::Timestamp;
 
 use super::Service;
 use super::content::{Condition, Content};
 use super::embeddings::{Computed, WRITE_TIMEOUT};
+use super::history::Kept;
 
 /// Keeps `redfence memory embed` from sending a value that was written with an empty list of embeddings.
 static OPTED_OUT: EmbeddingSource = EmbeddingSource::empty(SourceState::OptedOut);
@@ -24,6 +26,7 @@ pub(super) struct Part<'a> {
     /// Whether the client has left the embeddings to the server.
     pub(super) wants_embeddings: bool,
     names_expiry: bool,
+    pub(super) kept: Kept<'a>,
     /// Whether a conflict includes the current value.
     pub(super) may_read: bool,
 }
@@ -36,6 +39,7 @@ impl<'a> Part<'a> {
             if_absent: condition == Condition::Absent,
             wants_embeddings: content.embeddings.is_none(),
             names_expiry: content.ttl_ms.is_some(),
+            kept: content.kept,
             may_read: false,
         }
     }
@@ -82,6 +86,8 @@ pub(super) struct Puts<'p> {
     pub(super) values: Vec<Put<'p>>,
     /// The puts that describe the embeddings of the values, in a store without sources.
     pub(super) metadata: Vec<Put<'p>>,
+    /// What the values erase at the versions that they expect.
+    pub(super) records: Vec<PendingRecord>,
     service: &'p Service,
     optional: &'p OptionalEmbeddings,
     /// The end of the wait for the embeddings of all values.
@@ -91,7 +97,12 @@ pub(super) struct Puts<'p> {
 impl<'p> Puts<'p> {
     pub(super) fn new(service: &'p Service, values: Vec<Put<'p>>, optional: &'p OptionalEmbeddings) -> Self {
         let deadline = service.clock.now() + WRITE_TIMEOUT;
-        Self { values, metadata: Vec::new(), service, optional, deadline }
+        Self { values, metadata: Vec::new(), records: Vec::new(), service, optional, deadline }
+    }
+
+    /// The puts that follow the values.
+    pub(super) fn others(&self) -> impl Iterator<Item = Put<'_>> {
+        self.metadata.iter().copied().chain(self.records.iter().flat_map(PendingRecord::puts))
     }
 
     pub(super) fn add_embeddings(&mut self, index: usize, computed: &'p Computed) {

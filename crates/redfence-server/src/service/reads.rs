@@ -51,12 +51,10 @@ impl LockReads {
         self.reads().get(key).map(|read| read.version())
     }
 
-    fn note_read(&self, key: &str, version: u64, recording: Recording) {
+    fn note_read(&self, key: &str, version: u64) {
         let mut reads = self.reads();
         if let Some(read) = reads.get_mut(key) {
-            if recording == Recording::Always {
-                read.note_read(version, Rank::Leased);
-            }
+            read.note_read(version, Rank::Leased);
         } else if reads.len() < MAX_LOCK_READS {
             reads.insert(key.to_owned(), ReadVersion::new(version, Rank::Leased));
         }
@@ -71,9 +69,7 @@ impl LockReads {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Recording {
     Always,
-    /// For a later part of a value, which may come from a newer version than the first part.
-    IfUnread,
-    /// For the read of an update, whose write expects the version.
+    /// For the read of an update, whose write expects the version, and for one that may show only a part.
     Never,
 }
 
@@ -111,13 +107,10 @@ impl Reads {
         if let Some(claim) = &self.claim {
             // No rank is higher, so the earlier read need not be loaded.
             let read = ReadVersion::new(version, Rank::Leased);
-            match recording {
-                Recording::IfUnread => claim.insert(key, read).await?,
-                _ => claim.replace(key, read).await?,
-            }
+            claim.replace(key, read).await?;
         }
         if let Some(lock) = &self.lock {
-            lock.note_read(key, version, recording);
+            lock.note_read(key, version);
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use super::Service;
 use super::claim_reads::ClaimReads;
 use super::client::{Client, Forbidden, Right};
 use super::content::{Condition, Content};
+use super::history::Kept;
 use super::keys::checked_client_key;
 use super::puts::Part;
 use super::reads::Reads;
@@ -26,6 +27,7 @@ pub(crate) struct TaskResult {
     pub(crate) expected: Option<u64>,
     /// See [`Part::read_version`].
     pub(crate) read_version: Option<u64>,
+    pub(crate) kept: Kept<'static>,
 }
 
 impl TaskResult {
@@ -35,11 +37,17 @@ impl TaskResult {
         value: Vec<u8>,
         expected: Option<u64>,
     ) -> Result<Self, Forbidden> {
-        client.require(Right::Write, &key).map(|()| Self { key, value, expected, read_version: None })
+        client.require(Right::Write, &key).map(|()| Self {
+            key,
+            value,
+            expected,
+            read_version: None,
+            kept: Kept::Nothing,
+        })
     }
 
     fn part(&self) -> Result<Part<'_>, StoreError> {
-        let content = Content { value: Some(&self.value), ..Content::default() };
+        let content = Content { value: Some(&self.value), kept: self.kept, ..Content::default() };
         let condition = self.expected.map_or(Condition::Always, Condition::Version);
         let mut part = Part::new(checked_client_key(&self.key)?, content, condition);
         part.read_version = self.read_version;

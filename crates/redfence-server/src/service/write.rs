@@ -168,6 +168,7 @@ impl<'a, T: Transaction> Write<'a, T> {
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
         let optional = OptionalEmbeddings::new(self.parts.len());
         let mut puts = Box::pin(self.puts(fence, &optional)).await?;
+        puts.records = self.service.prepare_records(author, &self.parts, &puts.values).await?;
         let keys: Vec<_> = self.parts.iter().map(|part| part.put.key).collect();
         let clock = &self.service.clock;
         let started = clock.now();
@@ -185,9 +186,9 @@ impl<'a, T: Transaction> Write<'a, T> {
             let checks: Vec<_> = priorities.puts().collect();
             let (index, written) = self.send(&mut puts, &checks).await?;
             let waited = clock.now().since(started);
-            // The checks of priorities come last in the commit, after the puts and their metadata.
+            // The checks of priorities come last in the commit, after the values and their other puts.
             if !priorities.is_empty()
-                && let Some(check) = index.checked_sub(puts.values.len() + puts.metadata.len())
+                && let Some(check) = index.checked_sub(puts.values.len() + puts.others().count())
             {
                 let turn = self.turn.map(|caller| caller.name);
                 let store = &**self.service.memory.store();
@@ -227,6 +228,7 @@ impl<'a, T: Transaction> Write<'a, T> {
                     .await? =>
                 {
                     Box::pin(puts.follow_expiry(index, version)).await?;
+                    puts.records = self.service.prepare_records(author, &self.parts, &puts.values).await?;
                 }
                 KeyedWrite::Reserved if self.waits_if_reserved && waited < max_wait => back_off(waited).await,
                 _ => break (index, self.make_final(written, self.fixed_version(index)).await?),
@@ -280,7 +282,7 @@ impl<'a, T: Transaction> Write<'a, T> {
         checks: &[Put<'_>],
     ) -> Result<(usize, KeyedWrite), T::Error> {
         loop {
-            let others = [&puts.metadata[..], checks].concat();
+            let others: Vec<_> = puts.others().chain(checks.iter().copied()).collect();
             match self.transaction.commit(&puts.values, &others).await {
                 // Only a store without sources gives computed embeddings a dimension.
                 Err(error)
@@ -405,6 +407,12 @@ impl<'a, T: Transaction> Write<'a, T> {
         self.parts[index].read_version = Some(version);
     }
 
+    /// Makes a value expect this version. The request's digest stays, so a repetition still matches it.
+    #[cfg(feature = "mcp")]
+    pub(crate) fn expect_instead(&mut self, index: usize, version: u64) {
+        self.parts[index].put.expected = Some(version);
+    }
+
     /// States the reads of an MCP lock, if there is one, before those of the claim.
     pub(crate) fn set_lock_reads(&mut self, reads: Option<LockReads>) {
         self.reads.reads.lock = reads;
@@ -456,6 +464,12 @@ impl<'a, T: Transaction> Write<'a, T> {
 
     async fn outcome(&self, index: usize, written: KeyedWrite) -> Result<WriteOutcome<'a>, T::Error> {
         Box::pin(self.note_in_reads(index, &written)).await;
+        if let KeyedWrite::Applied { version } = written
+            && self.parts.iter().any(|part| part.put.action == Action::Remove)
+        {
+            Box::pin(self.service.erase_histories(&self.parts, T::REPORTS_VERSION.then_some(version)))
+                .await?;
+        }
         let part = self.parts.get(index);
         let key = part.map_or("", |part| part.put.key);
         let reserved = written == KeyedWrite::Reserved;

@@ -30,6 +30,9 @@ RETRY_FOR = 15.0
 # Returns the headers that name an update's turn, and what is left of its wait.
 TurnHeaders = Callable[[], Mapping[str, str]]
 
+# The requests that name their writer.
+_WRITING_PATHS = ("/v1/memory", "/v1/entries", "/v1/transactions", "/v1/tasks", "/v1/history")
+
 _to_json = JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
 
@@ -88,7 +91,7 @@ class AsyncTransport(SharedObject):
             raise RuntimeError("the client has been closed")
         if json is not None:
             content, headers = _to_json(json).encode(), {"content-type": "application/json", **(headers or {})}
-        if method != "GET" and path.startswith(("/v1/memory", "/v1/entries", "/v1/transactions", "/v1/tasks")):
+        if method != "GET" and path.startswith(_WRITING_PATHS):
             headers = {"user-agent": _user_agent(self.name), **(headers or {})}
         if params:
             path += "?" + urlencode({k: str(v).lower() if isinstance(v, bool) else v for k, v in params.items()})

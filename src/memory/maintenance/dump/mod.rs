@@ -18,8 +18,8 @@
 //!
 //! [`Import`] reads a dump of any size. [`import`] always uses one transaction.
 //!
-//! Recorded tokens, operation IDs, removed keys and the priorities of updates are not exported. An export fails if
-//! the store changes meanwhile, so stop all writers first.
+//! Recorded tokens, operation IDs, removed keys, histories and the priorities of updates are not exported. An export
+//! fails if the store changes meanwhile, so stop all writers first.
 
 mod changes;
 mod error;
@@ -117,7 +117,12 @@ async fn for_each_page(
         loop {
             let mut page = store.search(&query).await?;
             query.after = page.entries.last().map(|last| last.key.clone());
-            page.entries.retain(|Entry { key, .. }| !is_priority(key) && !is_note(key) && *key != model_key);
+            page.entries.retain(|Entry { key, .. }| {
+                !is_priority(key)
+                    && !is_note(key)
+                    && !crate::memory::recipes::is_history(key)
+                    && *key != model_key
+            });
             if let Some(import) = page.entries.iter().find_map(|entry| UnfinishedImport::from_key(&entry.key))
             {
                 return Err(DumpError::Unfinished(import));

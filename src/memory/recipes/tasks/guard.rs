@@ -257,6 +257,16 @@ impl ClaimGuard {
         self.claim.clone()
     }
 
+    /// For the MCP server: stops the renewal, and lets the claim last for `duration`.
+    ///
+    /// # Errors
+    /// As [`TaskQueue::extend`].
+    #[doc(hidden)]
+    pub async fn keep_for(mut self, duration: Duration) -> Result<(), TaskError> {
+        self.stop();
+        self.queue.extend(&self.claim, duration).await
+    }
+
     fn stop(&mut self) {
         self.lease.lose(LostReason::Released);
         if let Some(renewal) = self.renewal.take() {

@@ -24,6 +24,9 @@ class McpHolder(Holder):
     async def hold(self):
         self.session = await McpSession(self.deployment.api).open()
         try:
+            # The end of a session that has made only one call releases nothing.
+            with suppress(OSError):
+                await self.tool("lock_list", prefix="unrelated")
             return await (self.claim() if self.wanted.kind == "claim" else self.lock())
         except asyncio.CancelledError:
             return "cancelled"

@@ -74,6 +74,11 @@ impl<'a> Session<'a> {
             .take()
     }
 
+    /// What a replacement of this key must expect.
+    pub(super) fn version(&self, key: &str) -> Value {
+        self.tool("memory_read", &json!({ "key": key }))["version"].take()
+    }
+
     pub(super) fn acquire(&self, lock_name: &str) -> Value {
         self.tool("lock_acquire", &json!({ "resource": lock_name, "purpose": "planning", "wait_s": 20 }))
     }
@@ -160,7 +165,7 @@ fn no_tool_shows_a_stored_value_to_a_write_only_client() {
     let daemon = Daemon::with_tokens(TOKENS, &["--tools", "tasks,budget"]);
     let (planner, writer) = (Session::open(&daemon, PLANNER), Session::open(&daemon, WRITER));
     let update = json!({ "key": "q/k", "value": "\"hunter2\"", "expected_version": 0 });
-    assert_eq!(planner.tool("memory_update", &update)["version"], 1);
+    assert_eq!(planner.tool("memory_update", &update)["version"], planner.version("q/k"));
     assert_eq!(planner.tool("memory_update", &update)["value"], update["value"]);
     let conflict = writer.tool("memory_update", &update);
     assert_eq!((&conflict["code"], &conflict["version"]), (&json!("conflict"), &json!(1)));
@@ -198,9 +203,10 @@ fn a_repeated_update_returns_its_first_result_even_after_its_lock_is_gone() {
         });
         session.tool("memory_update", &arguments)
     };
-    assert_eq!(update("one", "a")["version"], 1);
+    let version = update("one", "a")["version"].take();
+    assert_eq!(version, session.version("q/k"));
     session.tool("lock_release", &json!({ "lock_id": lock }));
-    assert_eq!(update("one", "a"), json!({ "version": 1, "locks_held": [] }));
+    assert_eq!(update("one", "a"), json!({ "version": version, "locks_held": [] }));
     let same =
         json!({ "key": "q/k", "value": "one", "expected_version": 0, "ttl_s": 600, "idempotency_key": "a" });
     assert_eq!(Session::open(&daemon, PLANNER).tool("memory_update", &same)["code"], "conflict");
@@ -255,7 +261,7 @@ fn an_embeddings_service_lets_models_search_by_meaning() {
         session.tool("memory_update", &json!({ "key": word, "value": word, "expected_version": 0 }))
     };
     for word in ["bicycle", "espresso"] {
-        assert_eq!(write(word)["version"], 1);
+        assert_eq!(write(word)["version"], session.version(word));
     }
     let query = json!({ "query": "coffee" });
     for found in [session.tool("memory_search", &query), daemon.post("/v1/search", &query).json()] {
@@ -296,7 +302,8 @@ fn a_rejected_lock_that_is_still_held_names_the_cause() {
     let lock_id = session.acquire("q/k")["lock_id"].take();
     ahead.put("q%2Fk", &[("redfence-lease", &ahead.lease("q/k", 60_000))], b"x").expect(200);
     let read = json!({ "key": "q/k", "lock_id": lock_id });
-    let update = json!({ "key": "q/k", "lock_id": lock_id, "value": "y", "expected_version": 1 });
+    let update =
+        json!({ "key": "q/k", "lock_id": lock_id, "value": "y", "expected_version": session.version("q/k") });
     for (tool, arguments) in [("memory_read", read), ("memory_update", update)] {
         let refusal = session.tool(tool, &arguments).to_string();
         assert!(

@@ -12,6 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::conditions;
 use super::durations::millis;
+use super::history::kept;
 use super::memory::{Stored, fetch, store_problem, write_value};
 use crate::serve::blob::Blob;
 use crate::serve::problem::{Problem, ProblemDocument};
@@ -123,6 +124,9 @@ pub(super) struct NewEntry {
     #[serde(default, deserialize_with = "present")]
     #[schema(value_type = Option<u64>, minimum = 1)]
     ttl_ms: Option<Option<u64>>,
+    /// Keeps what this write erases in the key's history. It needs `If-Match`.
+    #[serde(default)]
+    history: bool,
 }
 
 /// An embedding in a request. Parsed as `f32`, a number beyond that range would be a syntax error; here it
@@ -181,6 +185,8 @@ pub(super) async fn write(
     let embeddings = entry.embeddings.or(entry.embedding.map(|one| vec![one]));
     let embeddings: Option<Vec<_>> = embeddings.map(|all| all.into_iter().map(Vector::into_f32).collect());
     let value = Vec::try_from(entry.value)?;
-    let content = Content { value: Some(&value), embeddings: embeddings.as_deref(), ttl_ms: entry.ttl_ms };
+    let kept = kept(&server, entry.history)?;
+    let content =
+        Content { value: Some(&value), embeddings: embeddings.as_deref(), ttl_ms: entry.ttl_ms, kept };
     write_value(&server, &client, &key, &headers, content).await
 }

@@ -26,6 +26,7 @@ use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState, StateExtractor
 use crate::serve::turn::{client_renews, turn_name};
 use crate::service::client::Client;
 use crate::service::content::{Condition, Content};
+use crate::service::history::Kept;
 use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
 use crate::service::reads::Recording;
@@ -135,7 +136,7 @@ pub(super) async fn write(
     write_value(&server, &client, &key, &headers, Content { value: Some(&body), ..Content::default() }).await
 }
 
-/// Deletes a value. The key's version is incremented, not reset.
+/// Deletes a value and its history. The key's version is incremented, not reset.
 #[utoipa::path(delete, path = "/v1/memory/{key}", tag = "memory", operation_id = "remove_memory",
     params(
         ("key" = String, Path, description = "Name of the value"),
@@ -235,6 +236,11 @@ pub(super) async fn write_value(
     let operation_id =
         idempotency_key(headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
     let condition = conditions::of_write(headers)?;
+    if !matches!((content.kept, condition), (Kept::Nothing, _) | (_, Condition::Version(_))) {
+        return Err(Problem::invalid(
+            "If-Match: a write with a history must name the version that it replaces",
+        ));
+    }
     let stated = number_header(headers, READ_VERSION_HEADER, "a version, as in 7")?;
     if stated.is_some() && condition != Condition::Always {
         return Err(Problem::invalid("Redfence-Read-Version: send it without If-Match and If-None-Match"));

@@ -10,6 +10,7 @@ mod entries;
 mod events;
 mod guards;
 mod health;
+mod history;
 mod inheritance;
 mod leaders;
 mod leases;
@@ -95,6 +96,8 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .routes(routes!(entries::read, entries::write))
         .routes(routes!(memory::read, memory::write, memory::remove))
         .routes(routes!(transactions::commit))
+        .routes(routes!(history::list, history::erase))
+        .routes(routes!(history::restore))
         .routes(routes!(turns::end))
         .routes(routes!(turns::take, turns::renew))
         .routes(routes!(budgets::open, budgets::account))

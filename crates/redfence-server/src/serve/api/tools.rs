@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 
-use crate::mcp::http::{Endpoint, endpoint};
+use crate::mcp::http::{Endpoint, SESSION_HEADER, endpoint};
 use crate::mcp::retention::ResultBudget;
 use crate::serve::problem::Problem;
 use crate::serve::state::{Limits, ServerState, StateExtractor};
@@ -24,7 +24,7 @@ pub(super) fn route(server: &Arc<ServerState>) -> MethodRouter<Arc<ServerState>>
     let retention = ResultBudget::new(server.max_retained);
     let endpoints = Arc::<Mutex<BTreeMap<Arc<str>, Endpoint>>>::default();
     any(move |State(server): StateExtractor, client: Client, request: Request| async move {
-        let opens_session = !request.headers().contains_key("mcp-session-id");
+        let opens_session = !request.headers().contains_key(SESSION_HEADER);
         let request = require_session(request, opens_session).await?;
         if opens_session && sessions.available_permits() == 0 {
             return Err(too_many_sessions());

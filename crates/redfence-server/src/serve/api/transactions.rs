@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::conditions;
+use super::history::kept;
 use super::memory::{READ_VERSION_HEADER, idempotency_key, store_problem, update_problem};
 use super::writes::{Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
@@ -20,6 +21,7 @@ use crate::serve::state::{LEASE_HEADER, StateExtractor};
 use crate::serve::turn::turn_name;
 use crate::service::client::{Client, Right};
 use crate::service::content::Content;
+use crate::service::history::Kept;
 use crate::service::keys::new_idempotency_key;
 use crate::service::transactions::KeyChange;
 use crate::service::write::WriteOutcome;
@@ -39,6 +41,9 @@ pub(super) struct NewTransaction {
     /// Keys of `expected` whose values are deleted.
     #[serde(default)]
     remove: BTreeSet<String>,
+    /// Keeps what the new values erase in the histories of their keys.
+    #[serde(default)]
+    history: bool,
     /// A refusal holds for every copy of a request. Change this number to try a refused request again under the
     /// same idempotency key.
     #[serde(default)]
@@ -72,7 +77,7 @@ pub(super) async fn commit(
     State(server): StateExtractor,
     client: Client,
     headers: HeaderMap,
-    Json(NewTransaction { expected, set, embeddings, remove, attempt }): Json<NewTransaction>,
+    Json(NewTransaction { expected, set, embeddings, remove, history, attempt }): Json<NewTransaction>,
 ) -> Result<Response, Problem> {
     conditions::refuse_all(&headers)?;
     if headers.contains_key(READ_VERSION_HEADER) {
@@ -86,7 +91,7 @@ pub(super) async fn commit(
     for (key, value) in set {
         values.push((key, Some(Vec::try_from(value)?)));
     }
-    let changes = changes(&expected, &values, &embeddings)?;
+    let changes = changes(&expected, &values, &embeddings, kept(&server, history)?)?;
     let claimed = server.claim_memory(&client, &headers)?;
     let name = idempotency_key(&headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
     let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
@@ -125,6 +130,7 @@ fn changes<'a>(
     expected: &'a BTreeMap<String, u64>,
     values: &'a [(String, Option<Vec<u8>>)],
     embeddings: &'a BTreeMap<String, Vec<Vec<f32>>>,
+    kept: Kept<'a>,
 ) -> Result<BTreeMap<&'a str, KeyChange<'a>>, Problem> {
     let checks =
         expected.iter().map(|(key, &expected)| (key.as_str(), KeyChange { expected, content: None }));
@@ -134,7 +140,11 @@ fn changes<'a>(
             return Err(Problem::invalid(format_args!("expected: give the version of {key:?} too")));
         };
         let embeddings = embeddings.get(key).map(Vec::as_slice);
-        if change.content.replace(Content { value: value.as_deref(), embeddings, ttl_ms: None }).is_some() {
+        if change
+            .content
+            .replace(Content { value: value.as_deref(), embeddings, ttl_ms: None, kept })
+            .is_some()
+        {
             return Err(Problem::invalid(format_args!("{key:?} is in both set and remove")));
         }
     }

@@ -48,7 +48,7 @@ fn a_claim_fences_memory_calls() {
     let daemon = Daemon::with_tokens(TOKENS, &TOOLS);
     let session = Session::open(&daemon, PLANNER);
     session.tool("task_add", &json!({ "queue": "q", "task": "t" }));
-    let write = |claim_id: &Value, version: u64| {
+    let write = |claim_id: &Value, version: &Value| {
         let arguments = json!({
             "key": "q/k", "value": "x", "expected_version": version, "claim_id": claim_id,
             "idempotency_key": version.to_string(),
@@ -56,16 +56,18 @@ fn a_claim_fences_memory_calls() {
         session.tool("memory_update", &arguments)
     };
     let old = session.tool("task_claim", &json!({ "queue": "q", "claim_s": 1 }))["claim_id"].take();
-    assert_eq!(write(&old, 0)["version"], 1);
+    let first = write(&old, &json!(0))["version"].take();
+    assert_eq!(first, session.version("q/k"));
     let mut new = Value::Null;
     wait_until(DEADLINE, || {
         new = session.tool("task_claim", &json!({ "queue": "q" }));
         new["number"] == 2
     });
-    assert_eq!(write(&old, 0)["version"], 1, "a resent write is confirmed");
-    assert_eq!(write(&old, 1)["code"], "stale");
+    assert_eq!(write(&old, &json!(0))["version"], first, "a resent write is confirmed");
+    assert_eq!(write(&old, &first)["code"], "stale");
     assert_eq!(session.tool("memory_read", &json!({ "key": "q/k", "claim_id": old }))["code"], "stale");
-    assert_eq!(write(&new["claim_id"], 1)["version"], 2);
+    assert_eq!(write(&new["claim_id"], &first)["version"], session.version("q/k"));
+    assert_eq!(daemon.read("q%2Fk", &[("authorization", PLANNER)]).version, Some(2));
     assert_eq!(
         session.tool("task_complete", &claim_arguments(&new)),
         json!({ "completed": true, "locks_held": [] })

@@ -64,7 +64,10 @@ fn a_long_value_is_embedded_in_pieces_and_found_by_its_end() {
     for (key, value) in
         [("a", "日本語".repeat(900)), ("b", "word ".repeat(900) + "coffee"), ("c", " ".repeat(9))]
     {
-        assert_eq!(write(&session, key, &value), json!({ "version": 1, "locks_held": [] }));
+        assert_eq!(
+            write(&session, key, &value),
+            json!({ "version": session.version(key), "locks_held": [] })
+        );
         assert_eq!(embedded(), value.trim());
     }
     let huge = "word ".repeat(20 * MAX_INPUT_BYTES);
@@ -92,7 +95,7 @@ fn a_write_with_a_read_version_keeps_supplied_embeddings_and_renews_computed_one
 fn a_short_retry_after_is_awaited_and_a_long_one_is_passed_on() {
     let (daemon, _) = start();
     let session = Session::open(&daemon, PLANNER);
-    assert_eq!(write(&session, "a", "wait 1")["version"], 1);
+    assert_eq!(write(&session, "a", "wait 1")["version"], session.version("a"));
     assert_eq!(write(&session, "b", "wait 120")["retry_after_s"], 120);
     let dated = write(&session, "b", "wait Fri, 31 Dec 9999 23:59:59 GMT");
     assert!(dated["retry_after_s"].as_u64() > Some(1_000_000), "{dated}");

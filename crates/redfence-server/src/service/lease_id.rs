@@ -15,27 +15,27 @@ use subtle::ConstantTimeEq;
 /// The first byte. Servers of different releases read each other's ids.
 const FORMAT: u8 = 1;
 
-pub(super) type Signature = [u8; 16];
+pub(crate) type Signature = [u8; 16];
 
 /// The signed contents of a lease ID.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct LeasePayload {
-    pub(super) lock_name: String,
-    pub(super) token: FencingToken,
-    pub(super) ttl: Duration,
+pub(crate) struct LeasePayload {
+    pub(crate) lock_name: String,
+    pub(crate) token: FencingToken,
+    pub(crate) ttl: Duration,
     /// The end of the maximum hold, since 1970.
-    pub(super) hold_until: Duration,
+    pub(crate) hold_until: Duration,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct LeaseId {
+pub(crate) struct LeaseId {
     /// Untrusted until [`is_signed_by`](Self::is_signed_by) succeeds.
-    pub(super) payload: LeasePayload,
-    pub(super) signature: Signature,
+    pub(crate) payload: LeasePayload,
+    pub(crate) signature: Signature,
 }
 
 impl LeasePayload {
-    pub(super) fn sign(self, owner: Owner, client: &str) -> LeaseId {
+    pub(crate) fn sign(self, owner: Owner, client: &str) -> LeaseId {
         LeaseId { signature: self.signature(owner, client), payload: self }
     }
 
@@ -53,7 +53,7 @@ impl LeasePayload {
 }
 
 impl LeaseId {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
         let (rest, signature) = bytes.strip_prefix(&[FORMAT])?.split_last_chunk()?;
         let (token, rest) = rest.split_first_chunk()?;
@@ -68,11 +68,11 @@ impl LeaseId {
         Some(Self { payload, signature: *signature })
     }
 
-    pub(super) fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         BASE64_URL_SAFE_NO_PAD.encode([&self.payload.bytes()[..], &self.signature].concat())
     }
 
-    pub(super) fn is_signed_by(&self, owner: Owner, client: &str) -> bool {
+    pub(crate) fn is_signed_by(&self, owner: Owner, client: &str) -> bool {
         self.payload.signature(owner, client)[..].ct_eq(&self.signature[..]).into()
     }
 }
@@ -80,7 +80,7 @@ impl LeaseId {
 /// Whether an owner value found on the nodes is secret enough to be the HMAC key. This excludes two kinds of
 /// value that a client could know: an application's own data, and the constant that a rejoin writes when the
 /// nodes disagree about the owner.
-pub(super) fn is_secret(owner: Owner) -> bool {
+pub(crate) fn is_secret(owner: Owner) -> bool {
     owner.mark().is_some() && owner != Owner::CONFLICT
 }
 

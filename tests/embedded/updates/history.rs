@@ -1,0 +1,79 @@
+//! The history of a key: its limits, its expiry and its stored form.
+
+use redfence::memory::recipes::{Erased, History, HistoryError, Passage, PendingRecord};
+use redfence::memory::{Expiry, Put, Query, RESERVED, new_operation};
+use tokio::time::sleep;
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn history() -> (SharedMemory, History) {
+    let memory = SharedMemory::new(InProcessStore::default());
+    (memory.clone(), History::new(memory, KEY))
+}
+
+async fn versions(history: &History) -> Vec<u64> {
+    history.records().await.expect("the store works").iter().map(|record| record.version).collect()
+}
+
+#[tokio::test]
+async fn each_kind_of_record_has_its_own_limit() {
+    let (memory, history) = history();
+    let mut version = 0;
+    for (size, writes) in [((256 << 10) + 1, 7), (1, 40)] {
+        for byte in 0..writes {
+            version = history.write(&vec![byte; size], version).await.unwrap();
+        }
+    }
+    for _ in 0..1030 {
+        let put = Put::set(KEY, b"edited").expecting(version);
+        let pending = history.prepare(&put, Some(Passage { old: "a", new: "b" }), usize::MAX).await.unwrap();
+        let puts: Vec<_> = [put].into_iter().chain(pending.iter().flat_map(PendingRecord::puts)).collect();
+        memory.store().commit(&puts, new_operation()).await.unwrap();
+        version += 1;
+    }
+    let kept: Vec<_> = (4..=7).chain(15..=46).chain(53..=1076).rev().collect();
+    assert_eq!(versions(&history).await, kept);
+    history.erase().await.unwrap();
+    assert_eq!(memory.store().search(&Query::prefix(RESERVED)).await.unwrap().entries, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_ends_after_its_period_or_with_the_expiry_that_its_value_had() {
+    for (expiry, hours) in [(Expiry::Never, 7 * 24), (Expiry::After(2 * HOUR), 2)] {
+        let (memory, history) = history();
+        memory.store().commit(&[Put::set(KEY, b"old").expiry(expiry)], new_operation()).await.unwrap();
+        history.write(b"new", 1).await.unwrap();
+        sleep(hours * HOUR - HOUR / 60).await;
+        assert_eq!(versions(&history).await, [1]);
+        sleep(HOUR / 30).await;
+        assert!(matches!(history.restore(1, 2).await, Err(HistoryError::NotKept { version: 1 })));
+    }
+}
+
+#[tokio::test]
+async fn a_refused_write_records_nothing() {
+    let (_, history) = history();
+    history.write(b"old", 0).await.unwrap();
+    assert!(matches!(history.write(b"new", 5).await, Err(HistoryError::Conflict { version: 1 })));
+    assert_eq!(history.records().await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn stored_records_stay_readable() {
+    let (memory, history) = history();
+    let header = r#"{"format":1,"time_ms":5,"client":"c","agent":"a","ttl_ms":null,"bytes":3"#;
+    for (slot, rest) in [
+        ("value/0", "\"version\":1,\"kind\":\"value\"}\nold"),
+        ("passage/0", "\"version\":2,\"kind\":\"passage\"}\nteacoffee"),
+        ("value/1", "\"version\":3,\"kind\":\"too_large\"}\n"),
+    ] {
+        let key = format!("{RESERVED}history/{}:{KEY}/{slot}", KEY.len());
+        let record = format!("{header},{rest}");
+        memory.store().commit(&[Put::set(&key, record.as_bytes())], new_operation()).await.unwrap();
+    }
+    let erased: Vec<_> = history.records().await.unwrap().into_iter().map(|record| record.erased).collect();
+    let passage = Erased::Passage { old: b"tea".into(), new: b"coffee".into() };
+    assert_eq!(erased, [Erased::TooLarge { bytes: 3 }, passage, Erased::Value(b"old".into())]);
+}
