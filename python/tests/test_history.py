@@ -102,6 +102,13 @@ def test_an_update_records_only_on_request(rf, key, options):
     assert (rf.memory.get(key), erased(rf, key)) == (["b", "c"], [])
 
 
+def test_a_repeated_restore_is_confirmed_after_it_has_evicted_its_record(rf, key):
+    for number in range(33):
+        rf.memory.update(key, lambda _, number=number: f"text {number}", history=True)
+    assert [rf.memory.restore(key, 1, expected=33, idempotency_key=key) for _ in range(2)] == [34, 34]
+    assert rf.memory.get(key) == "text 0"
+
+
 def test_a_blind_write_cannot_have_a_history(rf, key):
     with pytest.raises(redfence.Rejected, match="If-Match"):
         rf.transport.call("PUT", "/v1/entries/blind", json={"value": "1", "history": True})

@@ -12,6 +12,7 @@ from harness.servers import Backend
 from stdio_agent import agent
 from support import LIMIT, eventually
 
+import redfence
 from redfence.server import binary
 
 HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
@@ -131,6 +132,35 @@ def test_a_forgotten_lock_ends_with_its_hold(rf, on_stdio, key):
     acquire(lambda: on_stdio("--max-hold=2s", "--ttl=1s"), key)
     with rf.lock(key, wait=LIMIT):
         pass
+
+
+def test_the_end_of_a_hold_leaves_a_lock_that_another_session_has_extended(rf, on_stdio, key):
+    with on_stdio() as other, on_stdio("--max-hold=3s") as first:
+        lock = first.call("lock_acquire", resource=key, purpose="test")["lock_id"]
+        assert other.call("lock_extend", lock_id=lock)["released_by_itself_after_s"] == 300
+        eventually(lambda: any("lost" in held for held in first.call("lock_list", prefix=key)["locks_held"]))
+        with pytest.raises(redfence.Busy):
+            rf.acquire(key, wait=1)
+
+
+def test_a_grant_that_nobody_has_received_is_released(rf, on_stdio, key):
+    lease = rf.acquire(key)
+    with on_stdio() as model:
+        model.start("lock_acquire", resource=key, purpose="test", wait_s=30)
+        model.process.stdout.close()
+        model.process.stdin.close()
+        lease.release()
+    with rf.lock(key, wait=LIMIT):
+        pass
+
+
+def test_a_value_for_which_the_server_had_no_room_authorizes_no_result(rf, url, key):
+    rf.memory.raw.write(key, b"\x01" * (4 << 20))
+    rf.tasks("no-room").add("t")
+    with http_agent(url, "a" * 32) as model:
+        claim = model.call("task_claim", queue="no-room")["claim_id"]
+        assert "too large" in model.call("memory_read", key=key, claim_id=claim)["hint"]
+        assert model.call("task_complete", claim_id=claim, results=[{"key": key, "value": "x"}])["code"] == "conflict"
 
 
 def test_a_lock_id_needs_its_signature_and_the_name_of_its_token(rf, url, key):

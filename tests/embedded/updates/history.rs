@@ -28,7 +28,8 @@ async fn each_kind_of_record_has_its_own_limit() {
     }
     for _ in 0..1030 {
         let put = Put::set(KEY, b"edited").expecting(version);
-        let pending = history.prepare(&put, Some(Passage { old: "a", new: "b" }), usize::MAX).await.unwrap();
+        let pending =
+            history.prepare(&put, Some(Passage { old: "a", new: "b" }), &usize::MAX.into()).await.unwrap();
         let puts: Vec<_> = [put].into_iter().chain(pending.iter().flat_map(PendingRecord::puts)).collect();
         memory.store().commit(&puts, new_operation()).await.unwrap();
         version += 1;
@@ -76,4 +77,30 @@ async fn stored_records_stay_readable() {
     let erased: Vec<_> = history.records().await.unwrap().into_iter().map(|record| record.erased).collect();
     let passage = Erased::Passage { old: b"tea".into(), new: b"coffee".into() };
     assert_eq!(erased, [Erased::TooLarge { bytes: 3 }, passage, Erased::Value(b"old".into())]);
+}
+
+#[tokio::test]
+async fn a_removal_erases_the_records_of_a_forgotten_value_but_not_those_of_a_later_one() {
+    let (memory, history) = history();
+    for version in 0..6 {
+        history.write(&[b'a' + version as u8], version).await.unwrap();
+    }
+    memory.store().forget(KEY).await.unwrap();
+    history.write(b"x", 0).await.unwrap();
+    history.write(b"y", 1).await.unwrap();
+    history.erase_before(1).await.unwrap();
+    assert_eq!(versions(&history).await, [1, 1]);
+    history.erase_before(2).await.unwrap();
+    assert_eq!(history.records().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_with_a_short_period_costs_no_other_record() {
+    let (_, history) = history();
+    history.write(b"a", 0).await.unwrap();
+    history.write(b"b", 1).await.unwrap();
+    history.clone().period(HOUR).write(b"c", 2).await.unwrap();
+    sleep(2 * HOUR).await;
+    history.write(b"d", 3).await.unwrap();
+    assert_eq!(versions(&history).await, [3, 1]);
 }

@@ -37,8 +37,12 @@ pub(super) async fn list(global: &GlobalArgs, store: &Arc<dyn Store>, key: &str)
 }
 
 pub(super) async fn erase(global: &GlobalArgs, store: &Arc<dyn Store>, key: &str) -> Result<(), Failure> {
-    of(store, key).erase().await?;
-    print::result(global, "erase-history", json!({ "key": key }), &format!("erased the history of {key:?}"))
+    let history = of(store, key);
+    // A record that this release cannot read is erased too.
+    let records = history.records().await.map_or(0, |records| records.len());
+    history.erase().await?;
+    let message = format!("records of {key:?} erased: {records}");
+    print::result(global, "erase-history", json!({ "key": key, "records": records }), &message)
 }
 
 pub(super) async fn restore(

@@ -187,8 +187,12 @@ impl Session {
             Change::Append(_) => Kept::Nothing,
             Change::Replace { old, new } => Kept::Passage(Passage { old, new }),
         };
-        let content =
-            Content { value: new.as_deref().ok(), embeddings: opted_out.then_some(&[]), ttl_ms: None, kept };
+        let content = Content {
+            value: new.as_deref().ok(),
+            embeddings: opted_out.then_some(&[]),
+            kept,
+            ..Content::default()
+        };
         let idempotency = call.idempotency.attempt(&new_operation().0.to_be_bytes());
         let mut write =
             writer.write_once(idempotency, Condition::Version(version), content).map_err(failed)?;

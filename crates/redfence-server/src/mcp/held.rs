@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redfence::lock::Label;
-use redfence::{Lease, LostReason};
+use redfence::lock::{Label, Overview};
+use redfence::{DistributedLock, Lease, LostReason};
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -58,6 +58,17 @@ impl Drop for SessionLease {
     }
 }
 
+/// Releases a lock at the end of its hold. If another session has extended it, and so promised a longer one, it is
+/// left to expire instead. The first lease is the lock's own.
+async fn end_hold(locks: DistributedLock, leases: Arc<LocalLeases>, all: Vec<Arc<LocalLease>>) {
+    let nodes = locks.inspect(all[0].lease.resource()).await.unwrap_or_default();
+    if Overview::of(&nodes, locks.quorum()).remaining.is_some_and(|left| left > all[0].options.ttl) {
+        leases.forget(&all);
+    } else {
+        leases.abandon(&all[0]);
+    }
+}
+
 /// What is behind a `lock_id`.
 pub(super) struct LockHandle {
     pub(super) held: SessionLease,
@@ -77,13 +88,15 @@ impl LockHandle {
         file_lock: Option<SessionLease>,
         hold: Arc<HoldDeadline>,
         request: Arc<AcquireCall>,
+        locks: DistributedLock,
     ) -> Self {
         let release = |lease: &SessionLease| {
             let leases = Arc::clone(&lease.leases);
             let held = Arc::clone(&lease.held);
             async move { leases.abandon(&held) }
         };
-        let mut tasks = vec![hold.on_expiry(release(&held))];
+        let all = std::iter::once(&held).chain(&file_lock).map(|lease| Arc::clone(&lease.held)).collect();
+        let mut tasks = vec![hold.on_expiry(end_hold(locks, Arc::clone(&held.leases), all))];
         // The two locks end together, even while the model makes no call.
         for (first, second) in file_lock.iter().flat_map(|file_lock| [(&held, file_lock), (file_lock, &held)])
         {

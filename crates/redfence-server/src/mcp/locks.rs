@@ -31,7 +31,8 @@ const BUSY_HINT: &str = "Somebody else works on this. Do something else first an
                          not change it without the lock.";
 
 const ONE_SESSION_HINT: &str = "With this lock service, the lock ends with this MCP session. If your client opens a \
-                                session for each call, it is released already and protects nothing.";
+                                session for each call, it is released already and protects nothing, and acquiring it \
+                                again does not help: work without a lock_id, or ask your operator for a lasting session.";
 
 const EXACT_NAME_HINT: &str = "A lock covers only this exact name. Others can still lock the files that a pattern \
                                matches or a directory contains, so lock each file that you change.";
@@ -158,7 +159,7 @@ impl Session {
         };
         let wait_left = wait.saturating_sub(self.service.clock.now().since(started));
         let file_lock = self.acquire_file_lock(resource, options, wait_left).await?;
-        let handle = LockHandle::new(held, file_lock, self.new_hold(), request);
+        let handle = LockHandle::new(held, file_lock, self.new_hold(), request, self.service.locks.clone());
         let id = new_lock_id(&self.service, &self.client, &handle.leases(), self.terms.ttl, self.total_hold);
         // Parallel calls may have filled the session meanwhile.
         if !self.held().insert(&id, handle) {

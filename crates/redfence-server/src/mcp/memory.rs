@@ -122,7 +122,7 @@ impl Session {
             self.await_value(&arguments, &context).await?;
             self.read(&arguments).await
         };
-        self.respond(read.await)
+        self.respond_admitted(read.await)
     }
 
     /// Replace a shared value that you have read whole, unless it has changed. No lock is needed. To add to it, use
@@ -199,7 +199,8 @@ impl Session {
             Read::Missing { version } => (json!({ "value": null, "version": version }), Some(version)),
             Read::Fenced { seen } => return Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
         };
-        // A part authorizes no result of the lock or the claim.
+        // Neither a part, nor a value that the model does not receive, authorizes a result of the lock or the claim.
+        let item = self.admit(Ok(item))?;
         if let Some(version) = shown {
             reader.note_shown(version).await.map_err(refusal_without_effect)?;
         }
@@ -284,6 +285,7 @@ impl Session {
             embeddings: update.embedding.as_ref().map(std::slice::from_ref),
             ttl_ms: update.ttl_s.map(|seconds| (seconds > 0).then_some(u64::from(seconds) * 1000)),
             kept: Kept::Value,
+            identity: None,
         };
         let lock = update.lock_id.as_deref();
         let condition = Condition::Version(update.expected_version);

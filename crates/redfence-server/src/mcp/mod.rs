@@ -20,7 +20,7 @@
 //! - **Locks.** `lock_status`, `lock_extend` and memory calls with a `lock_id` first ask the nodes, and so
 //!   notice a break at once, except on ZooKeeper. A lock beyond a session's limit gets `busy`. A cancellation
 //!   ends a wait, but does not undo a call that has been answered. A lock that a lasting session holds ends with
-//!   that session or its hold, even if another has extended it. Only that session remembers the reads under it.
+//!   that session, even if another has extended it. Only that session remembers the reads under it.
 //! - **Files.** The tools use the caller's locks, and wait up to 20 s for each lock of another. They reject a
 //!   file with hard links, and create no directories. A `.git` can be allowed by its own path.
 //! - **Claims.** A renewed claim outlives a killed server by at most its `claim_s`, or else the TTL. One with
@@ -72,6 +72,7 @@ mod text;
 mod writes;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redfence::DistributedLock;
@@ -134,8 +135,9 @@ pub async fn serve_stdio_for(
     if tools.contains(&Tools::Files) {
         session.add_file_tools();
     }
+    let has_missed_reply = Arc::new(AtomicBool::new(false));
     let serving = async {
-        let service = session.clone().serve(stdio::Stdio::new()).await?;
+        let service = session.clone().serve(stdio::Stdio::new(Arc::clone(&has_missed_reply))).await?;
         service.waiting().await?;
         Ok(())
     };
@@ -144,7 +146,7 @@ pub async fn serve_stdio_for(
         () = shutdown => (Ok(()), true),
         ended = serving => (ended, false),
     };
-    if ended.is_ok() && !is_interrupted {
+    if ended.is_ok() && !is_interrupted && !has_missed_reply.load(Ordering::Relaxed) {
         session.holdings.leave_after_single_call(&service).await;
     }
     // The client is gone, so no work continues under its other locks.

@@ -140,6 +140,18 @@ impl Session {
 
     /// Answers the model, and reminds it of its locks and of lost claims.
     pub(super) fn respond(&self, result: Result<Value, Refusal>) -> CallToolResult {
+        self.respond_admitted(self.admit(result))
+    }
+
+    /// Over HTTP, replaces a result for which there is no room with a refusal.
+    pub(super) fn admit(&self, result: Result<Value, Refusal>) -> Result<Value, Refusal> {
+        match &self.retention {
+            Some(retention) => retention.admit(result),
+            None => result,
+        }
+    }
+
+    pub(super) fn respond_admitted(&self, result: Result<Value, Refusal>) -> CallToolResult {
         let mut caller = self.caller.clone();
         if let Some(granted) = result.as_ref().ok().and_then(|result| result["lock_id"].as_str()) {
             caller.lock_id = Some(granted.to_owned());
@@ -147,10 +159,7 @@ impl Session {
         let mut locks = self.held().list(&caller);
         locks.extend(self.borrowed.as_ref().and_then(|borrowed| borrowed.listed()));
         let lost_claims = self.claims().take_losses(&caller.agent);
-        match &self.retention {
-            Some(retention) => tool_result(retention.admit(result), locks, lost_claims),
-            None => tool_result(result, locks, lost_claims),
-        }
+        tool_result(result, locks, lost_claims)
     }
 }
 

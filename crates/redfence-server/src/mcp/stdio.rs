@@ -2,6 +2,10 @@
 //!
 //! rmcp's own reader drops such a request, and the model would wait for its host's timeout.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use rmcp::model::{ClientJsonRpcMessage, RequestId, ServerJsonRpcMessage};
 use rmcp::transport::Transport;
@@ -28,10 +32,12 @@ pub(super) struct Stdio {
     /// Whether the middle of `line` was dropped.
     is_oversized: bool,
     answering: Option<BoxFuture<'static, std::io::Result<()>>>,
+    has_missed_reply: Arc<AtomicBool>,
 }
 
 impl Stdio {
-    pub(super) fn new() -> Self {
+    /// Sets `has_missed_reply` if a message cannot be written.
+    pub(super) fn new(has_missed_reply: Arc<AtomicBool>) -> Self {
         let (input, output) = rmcp::transport::stdio();
         Self {
             input: BufReader::with_capacity(READ_BYTES, input),
@@ -39,6 +45,7 @@ impl Stdio {
             line: Vec::new(),
             is_oversized: false,
             answering: None,
+            has_missed_reply,
         }
     }
 
@@ -65,7 +72,8 @@ impl Transport<RoleServer> for Stdio {
         &mut self,
         message: ServerJsonRpcMessage,
     ) -> impl Future<Output = std::io::Result<()>> + Send + 'static {
-        self.output.send(message)
+        let has_missed_reply = Arc::clone(&self.has_missed_reply);
+        self.output.send(message).inspect_err(move |_| has_missed_reply.store(true, Ordering::Relaxed))
     }
 
     async fn receive(&mut self) -> Option<ClientJsonRpcMessage> {

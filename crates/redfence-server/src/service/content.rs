@@ -24,6 +24,8 @@ pub(crate) struct Content<'a> {
     pub(crate) ttl_ms: Option<Option<u64>>,
     /// It needs a version, and is no part of the request's digest.
     pub(crate) kept: Kept<'a>,
+    /// Stands for the other fields in the request's digest, if the server has looked those up.
+    pub(crate) identity: Option<&'a [u8]>,
 }
 
 impl<'a> Content<'a> {
@@ -43,6 +45,9 @@ impl<'a> Content<'a> {
     /// Describes the write for its idempotency key. Stores keep a digest of this encoding, so servers of all
     /// versions must agree on it.
     pub(super) fn request(&self, condition: Condition) -> Vec<u8> {
+        if let Some(identity) = self.identity {
+            return [identity, &condition.expected().unwrap_or(0).to_be_bytes()].concat();
+        }
         let Self { value, embeddings, ttl_ms, .. } = *self;
         let shape: Option<Vec<_>> = embeddings.map(|all| all.iter().map(Vec::len).collect());
         let absent = condition == Condition::Absent;

@@ -1,5 +1,7 @@
 //! The records of what clients' writes erase.
 
+use std::sync::atomic::AtomicUsize;
+
 use futures_util::StreamExt;
 use redfence::memory::recipes::{History, Passage, PendingRecord};
 use redfence::memory::{Action, MAX_VALUE_BYTES, Put, StoreError};
@@ -10,8 +12,8 @@ use super::puts::Part;
 use super::versions::without_effect;
 use super::write_log::Author;
 
-/// How many keys of one write have their histories erased at once.
-const CONCURRENT_KEYS: usize = 8;
+/// How many keys of one write are read, or have their histories erased, at once. Each can take 16 MiB.
+const CONCURRENT_KEYS: usize = 32;
 
 /// What a write keeps of the text that it erases.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,8 +40,8 @@ impl Service {
         parts: &[Part<'_>],
         values: &[Put<'_>],
     ) -> Result<Vec<PendingRecord>, StoreError> {
-        let mut records = Vec::new();
-        let mut room = MAX_VALUE_BYTES;
+        let room = &AtomicUsize::new(MAX_VALUE_BYTES);
+        let mut preparations = Vec::new();
         for (part, put) in parts.iter().zip(values) {
             let passage = match part.kept {
                 Kept::Nothing => continue,
@@ -49,12 +51,15 @@ impl Service {
             let history = History::new(self.memory.clone(), put.key).period(self.history_period);
             let history = history.writer(&author.client.name, author.agent);
             // Boxed to keep the future of every other write small.
-            if let Some(record) =
-                Box::pin(history.prepare(put, passage, room)).await.map_err(without_effect)?
-            {
-                room = room.saturating_sub(record.bytes());
-                records.push(record);
-            }
+            preparations.push(Box::pin(async move { history.prepare(put, passage, room).await }));
+        }
+        let mut records = Vec::new();
+        if preparations.is_empty() {
+            return Ok(records);
+        }
+        let mut preparing = futures_util::stream::iter(preparations).buffer_unordered(CONCURRENT_KEYS);
+        while let Some(record) = preparing.next().await {
+            records.extend(record.map_err(without_effect)?);
         }
         Ok(records)
     }

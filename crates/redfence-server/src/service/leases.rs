@@ -264,6 +264,12 @@ impl LocalLeases {
         guard.forget();
     }
 
+    /// Stops renewing these leases, and releases none, even if the end of one would release another.
+    pub(crate) fn forget(&self, all: &[Arc<LocalLease>]) {
+        let guards: Vec<_> = all.iter().filter_map(|held| held.guard.try_write().ok()?.take()).collect();
+        guards.into_iter().for_each(LockGuard::forget);
+    }
+
     /// Leaves all locks to expire at shutdown, because their clients may keep working until their deadlines.
     pub(crate) async fn leave_to_expire(&self) {
         let all: Vec<_> = self.held().drain().map(|(_, held)| held).collect();

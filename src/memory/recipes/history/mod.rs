@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::memory::store::error::{invalid, unsupported};
-use crate::memory::{Committed, Entry, Expiry, Put, Query, SharedMemory, StoreError, checked_key};
+use crate::memory::{Committed, Entry, Expiry, Put, Query, Read, SharedMemory, StoreError, checked_key};
 pub use record::{Erased, HistoryRecord};
 pub use recording::{Passage, PendingRecord};
 pub(in crate::memory) use slots::is_history;
@@ -155,17 +155,21 @@ impl History {
     /// [`HistoryError`].
     #[doc(hidden)]
     pub async fn value_at(&self, version: u64) -> Result<(Vec<u8>, Option<Duration>), HistoryError> {
+        let mut latest: Option<HistoryRecord> = None;
         let mut after = None;
         loop {
-            let (records, next) = self.page(after.as_deref()).await?;
-            for record in records {
-                if let Erased::Value(value) = record.erased
-                    && record.version == version
-                {
-                    return Ok((value, record.ttl));
-                }
+            let (mut records, next) = self.page(after.as_deref()).await?;
+            records.retain(|record| record.version == version);
+            // The versions of a key begin again once it is forgotten.
+            latest = records.into_iter().chain(latest).max_by_key(|record| record.time);
+            if next.is_none() {
+                break;
             }
-            after = Some(next.ok_or(HistoryError::NotKept { version })?);
+            after = next;
+        }
+        match latest {
+            Some(HistoryRecord { erased: Erased::Value(value), ttl, .. }) => Ok((value, ttl)),
+            _ => Err(HistoryError::NotKept { version }),
         }
     }
 
@@ -190,7 +194,12 @@ impl History {
         let mut after = None;
         loop {
             let (mut entries, next) = self.entries(after.as_deref()).await?;
-            entries.retain(|entry| record::replaced_version(&entry.value).unwrap_or(0) < version);
+            let replaced = |entry: &Entry| record::replaced_version(&entry.value).unwrap_or(0);
+            if entries.iter().any(|entry| replaced(entry) >= version) {
+                // Nobody has replaced the current version, so such a record is from before the key was forgotten.
+                let later = version..self.current_version().await?;
+                entries.retain(|entry| !later.contains(&replaced(entry)));
+            }
             let mut puts: Vec<_> =
                 entries.iter().map(|entry| Put::forget(&entry.key).expecting(entry.version)).collect();
             // A slot that has changed since the listing holds a later record, or none.
@@ -204,6 +213,13 @@ impl History {
                 return Ok(());
             }
             after = next;
+        }
+    }
+
+    async fn current_version(&self) -> Result<u64, StoreError> {
+        match self.memory.store().read(&self.key, None).await? {
+            Read::Value { version, .. } | Read::Missing { version } => Ok(version),
+            Read::Fenced { .. } => unreachable!("the read has no fence"),
         }
     }
 
@@ -223,7 +239,7 @@ impl History {
         if !store.capabilities().transactions {
             return Err(unsupported(store.name(), "a history needs a store with transactions").into());
         }
-        let pending = self.prepare(&put, None, usize::MAX).await?;
+        let pending = self.prepare(&put, None, &usize::MAX.into()).await?;
         let mut puts = vec![put];
         puts.extend(pending.iter().flat_map(PendingRecord::puts));
         match store.commit(&puts, self.memory.new_operation()).await? {

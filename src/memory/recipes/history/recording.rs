@@ -1,5 +1,6 @@
 //! The record that accompanies a conditional write.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join;
@@ -30,7 +31,7 @@ pub struct PendingRecord {
     expiry: Expiry,
     counts_key: String,
     counts: Vec<u8>,
-    period: Duration,
+    counts_expiry: Expiry,
 }
 
 impl PendingRecord {
@@ -38,18 +39,14 @@ impl PendingRecord {
     pub fn puts(&self) -> [Put<'_>; 2] {
         [
             Put::set(&self.slot, &self.record).expiry(self.expiry),
-            Put::set(&self.counts_key, &self.counts).expiry(Expiry::After(self.period)),
+            Put::set(&self.counts_key, &self.counts).expiry(self.counts_expiry),
         ]
-    }
-
-    /// The size of the record.
-    pub fn bytes(&self) -> usize {
-        self.record.len()
     }
 }
 
 impl History {
-    /// For the servers: reads what `put` would erase, in one round trip. A value above `max_bytes` is only listed.
+    /// For the servers: reads what `put` would erase, in one round trip. It takes the size of a whole value from `room`,
+    /// and only lists one for which that is too small.
     ///
     /// `None` if it erases nothing, or if the key is not at the version that it expects. The commit is then refused,
     /// or is a repetition. A put that expects no version is never recorded: making it conditional would skip the
@@ -62,7 +59,7 @@ impl History {
         &self,
         put: &Put<'_>,
         passage: Option<Passage<'_>>,
-        max_bytes: usize,
+        room: &AtomicUsize,
     ) -> Result<Option<PendingRecord>, StoreError> {
         let store = self.memory.store();
         let Action::Set(new) = put.action else { return Ok(None) };
@@ -71,12 +68,12 @@ impl History {
             return Ok(None);
         }
         let counts_key = counts_key(&self.key);
-        let (old, counts) =
-            match try_join(store.fetch(&self.key, Fetch::default()), store.read(&counts_key, None)).await {
-                // A store that has lost a key refuses the write itself, unless that key was only the counts.
-                Err(StoreError::KeyLost { .. }) => return Ok(None),
-                reads => reads?,
-            };
+        let fetch = |key| store.fetch(key, Fetch::default());
+        let (old, counts) = match try_join(fetch(&self.key), fetch(&counts_key)).await {
+            // A store that has lost a key refuses the write itself, unless that key was only the counts.
+            Err(StoreError::KeyLost { .. }) => return Ok(None),
+            reads => reads?,
+        };
         let Read::Value { value: old, version } = old else { return Ok(None) };
         if Some(version) != put.expected {
             return Ok(None);
@@ -84,11 +81,18 @@ impl History {
         let time = UNIX_EPOCH + Duration::from_millis(self.memory.unix_millis());
         let expires_at = old.expires_at;
         let shortens_expiry = is_shortened(expires_at, put.expiry, time);
-        let Some(erased) = erased(old, new, passage, shortens_expiry, max_bytes) else { return Ok(None) };
+        let Some(erased) = erased(old, new, passage, shortens_expiry, room) else { return Ok(None) };
 
-        let mut counts: Counts = match counts {
-            Read::Value { value, .. } => from_json(&value).unwrap_or_default(),
-            _ => Counts::default(),
+        let (mut counts, counts_expire_at): (Counts, _) = match counts {
+            Read::Value { value: entry, .. } => {
+                (from_json(&entry.value).unwrap_or_default(), entry.expires_at)
+            }
+            _ => Default::default(),
+        };
+        // The counts outlast every record, also that of a writer with a longer period.
+        let counts_expiry = match counts_expire_at {
+            Some(at) if at > time + self.period => Expiry::At(at),
+            _ => Expiry::After(self.period),
         };
         let slot = counts.next_slot(&self.key, version, &erased);
         let ttl = expires_at.map(|at| at.duration_since(time).unwrap_or_default());
@@ -107,7 +111,7 @@ impl History {
         };
         let record = record.encode().map_err(|error| invalid(error.to_string()))?;
         let counts = to_json(&counts).map_err(|error| invalid(error.to_string()))?;
-        Ok(Some(PendingRecord { slot, record, expiry, counts_key, counts, period: self.period }))
+        Ok(Some(PendingRecord { slot, record, expiry, counts_key, counts, counts_expiry }))
     }
 }
 
@@ -116,7 +120,7 @@ fn erased(
     new: &[u8],
     passage: Option<Passage<'_>>,
     shortens_expiry: bool,
-    max_bytes: usize,
+    room: &AtomicUsize,
 ) -> Option<Erased> {
     if !shortens_expiry {
         match passage {
@@ -128,8 +132,11 @@ fn erased(
             _ => {}
         }
     }
-    if old.value.len() > max_bytes.min(MAX_RECORDED_BYTES) {
-        return Some(Erased::TooLarge { bytes: old.value.len() });
+    let bytes = old.value.len();
+    let take_room = |left: usize| left.checked_sub(bytes);
+    if bytes > MAX_RECORDED_BYTES || room.try_update(Ordering::Relaxed, Ordering::Relaxed, take_room).is_err()
+    {
+        return Some(Erased::TooLarge { bytes });
     }
     Some(Erased::Value(old.value))
 }

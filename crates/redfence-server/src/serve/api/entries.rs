@@ -186,7 +186,12 @@ pub(super) async fn write(
     let embeddings: Option<Vec<_>> = embeddings.map(|all| all.into_iter().map(Vector::into_f32).collect());
     let value = Vec::try_from(entry.value)?;
     let kept = kept(&server, entry.history)?;
-    let content =
-        Content { value: Some(&value), embeddings: embeddings.as_deref(), ttl_ms: entry.ttl_ms, kept };
+    let content = Content {
+        value: Some(&value),
+        embeddings: embeddings.as_deref(),
+        ttl_ms: entry.ttl_ms,
+        kept,
+        identity: None,
+    };
     write_value(&server, &client, &key, &headers, content).await
 }

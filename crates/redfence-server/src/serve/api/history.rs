@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::durations::millis;
-use super::memory::{Stored, store_problem, write_value};
+use super::memory::{Stored, recall_write, store_problem, write_value};
 use crate::serve::blob::Blob;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{ServerState, StateExtractor};
@@ -138,13 +138,19 @@ pub(super) async fn restore(
     headers: HeaderMap,
     Json(Restore { version }): Json<Restore>,
 ) -> Result<Response, Problem> {
+    let identity = format!("restore {version} ");
+    let content = Content { value: Some(&[]), identity: Some(identity.as_bytes()), ..Content::default() };
     let (value, ttl) = match history_of(&server, &client, &key)?.value_at(version).await {
         Ok(recorded) => recorded,
         Err(HistoryError::Store(error)) => return Err(store_problem(&without_effect(error))),
-        Err(error) => return Err(Problem::new(StatusCode::NOT_FOUND, "missing", error)),
+        Err(error) => {
+            // The record of an earlier copy of this request may have taken the place of the restored one.
+            let earlier = recall_write(&server, &client, &key, &headers, content).await?;
+            return earlier.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "missing", error));
+        }
     };
     let ttl_ms = Some(ttl.map(|ttl| millis(ttl).max(1)));
-    let content = Content { value: Some(&value), embeddings: None, ttl_ms, kept: Kept::Value };
+    let content = Content { value: Some(&value), ttl_ms, kept: Kept::Value, ..content };
     write_value(&server, &client, &key, &headers, content).await
 }
 

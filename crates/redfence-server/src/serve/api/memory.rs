@@ -300,6 +300,21 @@ pub(super) async fn write_value(
     Ok(conclusive(server, response))
 }
 
+/// The response to a write that was applied under the request's idempotency key, if there was one. Writes nothing.
+pub(super) async fn recall_write(
+    server: &ServerState,
+    client: &Client,
+    key: &str,
+    headers: &HeaderMap,
+    content: Content<'_>,
+) -> Result<Option<Response>, Problem> {
+    let Some(operation_id) = idempotency_key(headers)? else { return Ok(None) };
+    let write = server.writer(client, key)?.write(operation_id, &[], conditions::of_write(headers)?, content);
+    let write = write.map_err(|error| store_problem(&error))?;
+    let Some(outcome) = write.recall().await.map_err(|error| store_problem(&error))? else { return Ok(None) };
+    Ok(Some(outcome_response(server, client, headers, outcome).await))
+}
+
 async fn outcome_response(
     server: &ServerState,
     client: &Client,

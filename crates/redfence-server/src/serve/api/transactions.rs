@@ -142,7 +142,7 @@ fn changes<'a>(
         let embeddings = embeddings.get(key).map(Vec::as_slice);
         if change
             .content
-            .replace(Content { value: value.as_deref(), embeddings, ttl_ms: None, kept })
+            .replace(Content { value: value.as_deref(), embeddings, kept, ..Content::default() })
             .is_some()
         {
             return Err(Problem::invalid(format_args!("{key:?} is in both set and remove")));

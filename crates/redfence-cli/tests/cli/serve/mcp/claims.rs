@@ -72,9 +72,10 @@ fn a_claim_fences_memory_calls() {
         session.tool("task_complete", &claim_arguments(&new)),
         json!({ "completed": true, "locks_held": [] })
     );
-    assert_eq!(write(&new["claim_id"], 2)["code"], "stale");
-    assert_eq!(write(&json!("t"), 2)["code"], "rejected");
-    assert_eq!(write(&json!("1:5:other/t"), 2)["code"], "forbidden");
+    let second = session.version("q/k");
+    assert_eq!(write(&new["claim_id"], &second)["code"], "stale");
+    assert_eq!(write(&json!("t"), &second)["code"], "rejected");
+    assert_eq!(write(&json!("1:5:other/t"), &second)["code"], "forbidden");
 }
 
 #[test]
