@@ -2,7 +2,7 @@
 #
 #   docker build -t redfence .
 #   docker build -t redfence --build-arg FEATURES=etcd,zookeeper .    with the other back ends
-FROM rust:1.100-slim-bookworm AS build
+FROM rust:1.100-slim-trixie AS build
 ARG FEATURES=""
 # Only the etcd client needs protoc and its files. The image has the C compiler that builds SQLite and Lua.
 RUN if [ -n "$FEATURES" ]; then \
@@ -19,7 +19,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 RUN mkdir /memory
 
 # libc and certificates, nothing else; its user `nonroot` has the number 65532.
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian13:nonroot
 COPY --from=build /usr/local/bin/redfence /usr/local/bin/redfence
 COPY --from=build --chown=65532:65532 /memory /memory
 USER 65532:65532

@@ -14,7 +14,7 @@
 # No replication, no failover, no cluster: a promoted replica may have missed the last grant, and two could then hold one lock.
 x-node: &node
   # Pinned: what a node promises must not change with a pull. The tests run the same settings on Debian's Redis 7.0.
-  image: redis:7.4.2-alpine
+  image: redis:8.8-alpine
   # A node that comes back votes again once a client has copied the held locks to it, whatever it has kept.
   restart: unless-stopped
   command:

@@ -38,7 +38,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: redis
-          image: redis:7.4-alpine
+          image: redis:8.8-alpine
           command: [redis-server]
           args: [--bind, 0.0.0.0, --port, "6379", --requirepass, $(REDISCLI_AUTH), --dir, /data, --appendonly, "yes", --save, ""]
           env:

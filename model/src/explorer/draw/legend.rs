@@ -1,6 +1,6 @@
 //! The title of a diagram, and the legend of the symbols that it uses.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{Layout, TITLE_LINE_HEIGHT};
 use crate::explorer::trace::{Trace, Unit};
@@ -11,7 +11,7 @@ const CHAR_WIDTH: usize = 6;
 const GAP: usize = 12;
 
 /// Title and legend.
-pub(super) fn heading(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn heading(trace: &Trace, layout: &Layout) -> Html {
     let offset = |line: usize| i32::try_from(line).unwrap_or(0) * TITLE_LINE_HEIGHT;
     html! {
         @for (index, line) in layout.title.iter().enumerate() {
@@ -23,7 +23,7 @@ pub(super) fn heading(trace: &Trace, layout: &Layout) -> Markup {
     }
 }
 
-fn legend(trace: &Trace, layout: &Layout) -> Markup {
+fn legend(trace: &Trace, layout: &Layout) -> Html {
     let block = |class: &str| html! { g class="a" { rect class=(class) width="16" height="14" rx="3" {} } };
     let symbols = [
         (true, "valid lease", block("bar")),

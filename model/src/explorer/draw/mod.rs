@@ -10,7 +10,7 @@ mod parts;
 
 use std::ops::Range;
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use crate::explorer::trace::Trace;
 pub use layout::default_title;
@@ -24,7 +24,7 @@ pub fn svg(trace: &Trace, options: Options<'_>) -> String {
 }
 
 /// Renders the diagram as an inline SVG element.
-pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
+pub fn picture(trace: &Trace, options: Options<'_>) -> Html {
     let layout = Layout::new(trace, options);
     let content = html! {
         title { (layout.title.join(" ")) }
@@ -41,7 +41,7 @@ pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
 ///
 /// Everything that belongs to one step has a `data-step` attribute. Bars and arrows span several steps: they
 /// are inside `svg.spans`, which clips them at its height.
-pub fn sliced(trace: &Trace, options: Options<'_>) -> Markup {
+pub fn sliced(trace: &Trace, options: Options<'_>) -> Html {
     let layout = Layout::new(trace, options);
     let (start, _) = layout.row(0);
     let top = start - LANE_HEADING_HEIGHT;
@@ -58,7 +58,7 @@ pub fn sliced(trace: &Trace, options: Options<'_>) -> Markup {
     }
 }
 
-fn slice(layout: &Layout, class: &str, role: &str, rows: Range<i32>, content: &Markup) -> Markup {
+fn slice(layout: &Layout, class: &str, role: &str, rows: Range<i32>, content: &Html) -> Html {
     let (width, height) = (layout.width, rows.end - rows.start);
     html! {
         svg xmlns="http://www.w3.org/2000/svg" class=(class) role=(role)
@@ -72,15 +72,15 @@ fn role(options: Options<'_>) -> &'static str {
     if options.link.is_some() { "group" } else { "img" }
 }
 
-fn background(layout: &Layout) -> Markup {
+fn background(layout: &Layout) -> Html {
     html! {
-        style { (PreEscaped(include_str!("style.css"))) }
+        style { (Html::from_already_escaped_const(include_str!("style.css"))) }
         rect class="paper" width=(layout.width) height=(layout.height) {}
     }
 }
 
 /// Everything below the lane headings.
-fn steps(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
+fn steps(trace: &Trace, layout: &Layout, options: Options<'_>) -> Html {
     html! {
         (parts::rows(trace, layout, options))
         (parts::lanes(trace, layout))

@@ -1,6 +1,6 @@
 //! The pieces of the diagram.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{Layout, colour, display_time, new_violations};
 use super::options::Options;
@@ -9,7 +9,7 @@ use crate::explorer::trace::{
 };
 
 /// Names of the lanes.
-pub(super) fn lane_headings(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn lane_headings(trace: &Trace, layout: &Layout) -> Html {
     let (clients, nodes) = layout.size();
     let (left, right) = layout.x_range();
     let (base, _) = layout.row(0);
@@ -35,7 +35,7 @@ pub(super) fn lane_headings(trace: &Trace, layout: &Layout) -> Markup {
 }
 
 /// One row for each step, with its number and its sentence.
-pub(super) fn rows(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
+pub(super) fn rows(trace: &Trace, layout: &Layout, options: Options<'_>) -> Html {
     html! {
         @for step in 0..=trace.steps.len() {
             @let (top, bottom) = layout.row(step);
@@ -59,14 +59,14 @@ fn active_lane(trace: &Trace, number: usize) -> Option<&str> {
     marked.or(arrived.map(|message| &message.to)).or(changed).map(String::as_str)
 }
 
-fn linked(options: Options<'_>, step: usize, inner: Markup) -> Markup {
+fn linked(options: Options<'_>, step: usize, inner: Html) -> Html {
     match options.link {
         None => inner,
         Some(link) => html! { a href=(link(step)) { (inner) } },
     }
 }
 
-fn sentence(trace: &Trace, layout: &Layout, number: usize) -> Markup {
+fn sentence(trace: &Trace, layout: &Layout, number: usize) -> Html {
     if number == 0 {
         return html! { text class="faint" x=(if layout.bare { 8 } else { 40 }) y=(layout.y(0) + 4) { "start" } };
     }
@@ -91,7 +91,7 @@ fn sentence(trace: &Trace, layout: &Layout, number: usize) -> Markup {
 }
 
 /// A dashed line for each moment at which time passes.
-pub(super) fn ticks(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn ticks(trace: &Trace, layout: &Layout) -> Html {
     let (left, right) = layout.x_range();
     let passes = |number: usize| trace.moment(number).at > trace.moment(number - 1).at;
     html! {
@@ -112,7 +112,7 @@ fn time(trace: &Trace, at: u64) -> String {
 }
 
 /// A band where there is more than one holder.
-pub(super) fn overlaps(layout: &Layout) -> Markup {
+pub(super) fn overlaps(layout: &Layout) -> Html {
     let (left, right) = layout.x_range();
     html! {
         @for span in &layout.overlaps {
@@ -123,7 +123,7 @@ pub(super) fn overlaps(layout: &Layout) -> Markup {
 }
 
 /// A band on a client's lane for as long as it is paused.
-pub(super) fn pauses(layout: &Layout) -> Markup {
+pub(super) fn pauses(layout: &Layout) -> Html {
     html! {
         @for (client, span) in &layout.pauses {
             @let (top, bottom) = layout.y_range(*span);
@@ -133,7 +133,7 @@ pub(super) fn pauses(layout: &Layout) -> Markup {
 }
 
 /// The vertical line of each lane.
-pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Html {
     html! {
         @for x in trace.lanes.iter().filter_map(|lane| layout.x(&lane.id)) {
             line class="rule" x1=(x) x2=(x) y1=(layout.row(0).0) y2=(layout.bottom()) {}
@@ -142,7 +142,7 @@ pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Markup {
 }
 
 /// A bar for the lifetime of each key.
-pub(super) fn keys(layout: &Layout) -> Markup {
+pub(super) fn keys(layout: &Layout) -> Html {
     html! {
         @for key in &layout.keys {
             @let (top, bottom) = layout.y_range(key.span);
@@ -156,7 +156,7 @@ pub(super) fn keys(layout: &Layout) -> Markup {
 }
 
 /// Each lease's validity: a bar on the client's lane, and a frame around its keys.
-pub(super) fn validities(layout: &Layout) -> Markup {
+pub(super) fn validities(layout: &Layout) -> Html {
     html! {
         @for validity in &layout.validities {
             @let (top, bottom) = layout.y_range(validity.span);
@@ -173,7 +173,7 @@ pub(super) fn validities(layout: &Layout) -> Markup {
 }
 
 /// An arrow for each message.
-pub(super) fn messages(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn messages(trace: &Trace, layout: &Layout) -> Html {
     html! { @for message in &trace.messages { (arrow(layout, message, label(trace, message))) } }
 }
 
@@ -190,7 +190,7 @@ fn label<'a>(trace: &Trace, message: &'a Message) -> &'a str {
     }
 }
 
-fn arrow(layout: &Layout, message: &Message, label: &str) -> Markup {
+fn arrow(layout: &Layout, message: &Message, label: &str) -> Html {
     let (Some(from), Some(to)) = (layout.x(&message.from), layout.x(&message.to)) else {
         return html! {};
     };
@@ -231,7 +231,7 @@ fn to_resource(layout: &Layout, message: &Message) -> bool {
 }
 
 /// The head of an arrow, turned along it.
-fn arrowhead(from: i32, top: i32, to: i32, bottom: i32) -> Markup {
+fn arrowhead(from: i32, top: i32, to: i32, bottom: i32) -> Html {
     let (dx, dy) = (f64::from(to - from), f64::from(bottom - top));
     let angle = dy.atan2(dx).to_degrees().round();
     html! {
@@ -240,7 +240,7 @@ fn arrowhead(from: i32, top: i32, to: i32, bottom: i32) -> Markup {
 }
 
 /// Faults, wins, refusals, violations and stored values.
-pub(super) fn marks(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn marks(trace: &Trace, layout: &Layout) -> Html {
     html! {
         @for step in &trace.steps {
             g data-step=(step.number) {
@@ -251,7 +251,7 @@ pub(super) fn marks(trace: &Trace, layout: &Layout) -> Markup {
     }
 }
 
-fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Markup {
+fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Html {
     let (left, right) = layout.x_range();
     let Some(x) = layout.x(&mark.lane) else {
         return html! {
@@ -289,7 +289,7 @@ fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Markup {
 }
 
 /// The stored value, if this step is an accepted write.
-fn value(layout: &Layout, step: &Step) -> Markup {
+fn value(layout: &Layout, step: &Step) -> Html {
     html! {
         @for change in step.changes.iter().filter(|change| change.field == STORED_VALUE) {
             @if let Some(x) = layout.x(&change.lane) {
@@ -300,7 +300,7 @@ fn value(layout: &Layout, step: &Step) -> Markup {
 }
 
 /// A label on an opaque background.
-fn text_label(x: i32, y: i32, text: &str, class: &str) -> Markup {
+fn text_label(x: i32, y: i32, text: &str, class: &str) -> Html {
     html! {
         rect class="pill" x=(x - 2) y=(y - 8) width=(width(text) + 4) height="15" rx="3" {}
         text class=(class) x=(x) y=(y + 4) { (text) }

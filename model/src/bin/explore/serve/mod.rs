@@ -27,7 +27,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
-use maud::Markup;
+
 use redfence_model::world::question;
 
 use crate::file::TraceFile;
@@ -187,7 +187,7 @@ async fn run_blocking(job: impl FnOnce() -> PageResult + Send + 'static) -> Page
     })
 }
 
-fn page(markup: Markup) -> PageResult {
+fn page(markup: maud::Html) -> PageResult {
     Ok(([(CONTENT_TYPE, "text/html; charset=utf-8")], markup.into_string()).into_response())
 }
 

@@ -1,6 +1,6 @@
 //! The progress of a search, and its result.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::world::question::{self, Answer};
 use redfence_model::world::scenario::Verdict;
 
@@ -10,7 +10,7 @@ use super::{legend, prose};
 use crate::json::CheckedScenario;
 use crate::question::{PROOF_SCOPE, SMALLER_SEARCH, initial_counters, method, names_proof, proved};
 
-pub(super) fn section(status: &RunStatus) -> Markup {
+pub(super) fn section(status: &RunStatus) -> Html {
     let name = status.scenario.unwrap_or_default();
     html! {
         section id="progress" data-running=(status.running) data-scenario=(name) {
@@ -43,7 +43,7 @@ pub(super) fn section(status: &RunStatus) -> Markup {
 }
 
 /// The size of the search. Its depth is shown only as progress, because it says nothing about a counterexample's length.
-fn numbers(status: &RunStatus) -> Markup {
+fn numbers(status: &RunStatus) -> Html {
     let rows = [
         (true, "states", "states", status.states.to_string()),
         (status.running, "states_per_second", "per second", status.states_per_second.to_string()),
@@ -64,7 +64,7 @@ fn has_random_runs(status: &RunStatus) -> bool {
 }
 
 /// Explains the terms that the section uses.
-fn terms(status: &RunStatus) -> Markup {
+fn terms(status: &RunStatus) -> Html {
     let mut properties = status.outcome.iter().flat_map(|outcome| &outcome.properties);
     let holds = properties.any(|property| property.found == Verdict::Holds.name());
     let names_model = status.answer.as_ref().is_some_and(|answer| answer.outcome.states > 0);
@@ -102,7 +102,7 @@ fn heading(name: &str) -> String {
     }
 }
 
-fn verdicts(answer: &Answer) -> Markup {
+fn verdicts(answer: &Answer) -> Html {
     let entry = &answer.outcome.entry;
     html! {
         table class="changes" { tbody {
@@ -135,7 +135,7 @@ fn verdicts(answer: &Answer) -> Markup {
 }
 
 /// The verdicts of a recorded scenario, beside its record.
-fn comparison(name: &str, outcome: &CheckedScenario) -> Markup {
+fn comparison(name: &str, outcome: &CheckedScenario) -> Html {
     html! {
         p { @match (outcome.ok, outcome.complete) {
             (true, _) => span class="verdict holds" { "as expected" },

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::explorer::draw::{Options, picture};
 use redfence_model::explorer::trace::follow;
 
@@ -17,7 +17,7 @@ use super::served_page;
 pub(in super::super) fn page(
     paths: &ShortestPaths,
     query: &HashMap<String, String>,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let parameter = |name: &str| {
         let missing = format!("`{name}` is missing: /compare?a=SCENARIO/PROPERTY&b=SCENARIO");
         query.get(name).ok_or_else(|| PageError::new(StatusCode::BAD_REQUEST, missing))
@@ -103,7 +103,7 @@ fn verdict(left: &SelectedTrace, right: &SelectedTrace, first: Option<usize>, is
     }
 }
 
-fn step_table(left: &SelectedTrace, right: &SelectedTrace, first: Option<usize>) -> Markup {
+fn step_table(left: &SelectedTrace, right: &SelectedTrace, first: Option<usize>) -> Html {
     let sentence = |selected: &SelectedTrace, index: usize| -> String {
         match selected.trace.steps.get(index) {
             Some(step) => step.sentence.clone(),

@@ -1,7 +1,7 @@
 //! The page of a trace file. It offers no alternative steps, because there is no model to compute them.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::super::error::PageError;
 use super::served_page;
@@ -14,7 +14,7 @@ pub(in super::super) fn page(
     files: &[TraceFile],
     number: usize,
     at: Option<usize>,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let file = number.checked_sub(1).and_then(|index| files.get(index)).ok_or_else(|| {
         let count = files.len();
         let text =

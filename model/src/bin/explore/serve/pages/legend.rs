@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::world::Property;
 use redfence_model::world::scenario::Scenario;
 
@@ -16,7 +16,7 @@ pub(super) const STATE: &str = "The clients, the nodes, the store and the messag
     arrival of a message or a fault, leads from one state to the next.";
 
 /// The legend of the table of these scenarios.
-pub(super) fn of_scenarios(scenarios: &[Scenario]) -> Markup {
+pub(super) fn of_scenarios(scenarios: &[Scenario]) -> Html {
     let expectations = scenarios.iter().flat_map(|scenario| &scenario.expect);
     let properties: BTreeSet<Property> = expectations.map(|expect| expect.property).collect();
     let named = properties.into_iter().filter(|property| !matches!(property, Property::Happens(_)));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::checker::registry::{Finding, Outcome};
 use redfence_model::explorer::debate::STATEMENTS;
 use redfence_model::explorer::report::group_thousands;
@@ -33,7 +33,7 @@ const SECTIONS: [(&str, &[&str]); 7] = [
 ];
 
 /// Renders the table, marking the verdicts that this process has checked.
-pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup {
+pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Html {
     let all = scenario::everything();
     served_page(
         "Scenarios",
@@ -89,7 +89,7 @@ fn part(
     title: &str,
     rows: &[(bool, &Scenario)],
     found: &BTreeMap<&'static str, Outcome>,
-) -> Markup {
+) -> Html {
     html! {
         section {
             h2 id=(format!("part-{index}")) { (title) }
@@ -108,7 +108,7 @@ fn part(
     }
 }
 
-fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
+fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Html {
     let expectation = |property| scenario.expect.iter().find(|expect| expect.property == property);
     let others = scenario.expect.iter().filter(|expect| !COLUMNS.contains(&expect.property));
     html! {
@@ -143,7 +143,7 @@ fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
 }
 
 /// A verdict; a link to the trace if there is one.
-fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup {
+fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Html {
     let Expect { property, verdict, steps } = *expect;
     let text = match steps {
         Some(steps) => format!("{} in {steps} steps", verdict.name()),
@@ -175,7 +175,7 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
     }
 }
 
-fn debate() -> Markup {
+fn debate() -> Html {
     let all = &scenario::everything();
     html! {
         section {
@@ -206,7 +206,7 @@ fn debate() -> Markup {
     }
 }
 
-fn scenario_link(name: &str, all: &[Scenario]) -> Markup {
+fn scenario_link(name: &str, all: &[Scenario]) -> Html {
     let scenario = all.iter().find(|scenario| scenario.name == name);
     let violated = scenario.and_then(|scenario| {
         scenario

@@ -14,7 +14,7 @@ mod stepper;
 pub(super) mod tour;
 pub(super) mod trace;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 /// The style sheet of every page.
 pub(super) const STYLE: &str = concat!(include_str!("../style.css"), include_str!("../stepper.css"));
@@ -22,7 +22,7 @@ pub(super) const STYLE: &str = concat!(include_str!("../style.css"), include_str
 pub(super) const STEPPER_SCRIPT: &str = include_str!("../stepper.js");
 
 /// A message of the command line, with its backticks as code.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
@@ -31,7 +31,7 @@ pub(super) fn prose(text: &str) -> Markup {
 }
 
 /// A document; `assets` are its style and scripts, and `links` its navigation, if any.
-fn document(title: &str, assets: &Markup, links: Option<Markup>, main: &Markup) -> Markup {
+fn document(title: &str, assets: &Html, links: Option<Html>, main: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -55,7 +55,7 @@ fn document(title: &str, assets: &Markup, links: Option<Markup>, main: &Markup) 
 }
 
 /// A page of the server; `current_section` is the address of the section that it belongs to.
-pub(super) fn served_page(title: &str, current_section: &str, main: &Markup) -> Markup {
+pub(super) fn served_page(title: &str, current_section: &str, main: &Html) -> Html {
     let sections = [
         ("/tour", "Tour"),
         ("/run", "Your question"),
@@ -79,7 +79,7 @@ pub(super) fn served_page(title: &str, current_section: &str, main: &Markup) -> 
 }
 
 /// A page that needs no server and no other file.
-fn standalone(title: &str, links: Option<Markup>, main: &Markup) -> String {
-    let assets = html! { style { (PreEscaped(STYLE)) } script { (PreEscaped(STEPPER_SCRIPT)) } };
+fn standalone(title: &str, links: Option<Html>, main: &Html) -> String {
+    let assets = html! { style { (Html::from_already_escaped_const(STYLE)) } script { (Html::from_already_escaped_const(STEPPER_SCRIPT)) } };
     document(title, &assets, links, main).into_string()
 }

@@ -1,7 +1,7 @@
 //! The scenarios of the smaller models, and their traces as lists of steps.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::checker::registry::{self, Entry, Finding};
 use redfence_model::explorer::report;
 use redfence_model::world::scenario::{Size, Verdict};
@@ -12,7 +12,7 @@ use super::served_page;
 use super::tour::prose;
 
 /// Every scenario outside the main model, with its expected verdicts.
-pub(in super::super) fn page() -> Markup {
+pub(in super::super) fn page() -> Html {
     let mut all = registry::everything();
     all.retain(|entry| entry.model != registry::LOCK);
     let models = || all.chunk_by(|one, other| one.model == other.model);
@@ -44,7 +44,7 @@ pub(in super::super) fn page() -> Markup {
     served_page("Other models", "/models", &body)
 }
 
-fn row(entry: &Entry) -> Markup {
+fn row(entry: &Entry) -> Html {
     html! {
         tr id=(entry.name) {
             th scope="row" {
@@ -65,11 +65,7 @@ fn row(entry: &Entry) -> Markup {
 }
 
 /// The shortest trace to a violation or an instance of a property.
-pub(in super::super) fn trace(
-    paths: &ShortestPaths,
-    name: &str,
-    property: &str,
-) -> Result<Markup, PageError> {
+pub(in super::super) fn trace(paths: &ShortestPaths, name: &str, property: &str) -> Result<Html, PageError> {
     let missing = |text: String| PageError::new(StatusCode::NOT_FOUND, text);
     let entry = registry::find(name).map_err(|suggestions| {
         let suggestions = suggestions.into_iter().map(|name| (name.to_owned(), format!("/models#{name}")));

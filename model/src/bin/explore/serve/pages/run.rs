@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::world::question::{self, Setting, Values};
 use redfence_model::world::scenario::{self, Scenario, Size};
 
@@ -17,7 +17,7 @@ pub(in super::super) struct Refused<'a> {
 }
 
 /// Renders the form of `chosen`, below its latest search. A refused form asks another question, and has no answer.
-pub(in super::super) fn page(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Markup {
+pub(in super::super) fn page(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Html {
     let has_answer = status.scenario.is_some() && refused.is_none();
     let is_searching = has_answer && status.running;
     let other_search = status.other_search.or(status.scenario.filter(|_| status.running && !has_answer));
@@ -54,7 +54,7 @@ pub(in super::super) fn page(status: &RunStatus, chosen: &Scenario, refused: Opt
 }
 
 /// The recorded scenario from which the question starts, and those of its settings that have no field.
-fn base_scenario(chosen: &Scenario) -> Markup {
+fn base_scenario(chosen: &Scenario) -> Html {
     let Ok(base) = scenario::find(question::base_name(chosen.name)) else { return html! {} };
     let hidden = question::hidden_settings(&chosen.settings);
     html! {
@@ -70,7 +70,7 @@ fn base_scenario(chosen: &Scenario) -> Markup {
     }
 }
 
-fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Markup {
+fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Html {
     let is_fault = |setting: &Setting| matches!(setting, Setting::Fault(_));
     let (faults, lock): (Vec<_>, Vec<_>) = Setting::COMMON.into_iter().partition(is_fault);
     let others: Vec<_> = Setting::all().filter(|setting| !Setting::COMMON.contains(setting)).collect();
@@ -111,7 +111,7 @@ fn form(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) ->
 }
 
 /// Omits the settings that the scenario does not have, such as the TTL of one without clocks.
-fn fields(settings: &[Setting], chosen: &Scenario, refused: Option<&Refused<'_>>) -> Markup {
+fn fields(settings: &[Setting], chosen: &Scenario, refused: Option<&Refused<'_>>) -> Html {
     html! {
         div class="fields" { @for setting in settings { @if let Some(value) = setting.get(&chosen.settings) {
             @let value = refused.and_then(|refused| refused.form.get(setting.name())).unwrap_or(&value);
@@ -134,7 +134,7 @@ fn fields(settings: &[Setting], chosen: &Scenario, refused: Option<&Refused<'_>>
     }
 }
 
-fn starting_points(current: &str) -> Markup {
+fn starting_points(current: &str) -> Html {
     html! {
         h2 { "Search a scenario" }
         p { "Fill the form from a recorded scenario. If you change nothing, the result is compared with its record." }

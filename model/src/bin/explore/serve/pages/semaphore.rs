@@ -1,12 +1,12 @@
 //! Both designs of a semaphore, with the counterexample step by step.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::smaller::semaphore::{Action, Design, PERMITS, State, Verdict};
 
 use super::served_page;
 
 /// Searches both designs, and shows the results.
-pub(in super::super) fn page() -> Markup {
+pub(in super::super) fn page() -> Html {
     let body = html! {
         h1 { "A semaphore cannot count on a majority" }
         p class="lead" {
@@ -32,7 +32,7 @@ pub(in super::super) fn page() -> Markup {
     served_page("Semaphore", "/semaphore", &body)
 }
 
-fn table(steps: &[(Action, State)]) -> Markup {
+fn table(steps: &[(Action, State)]) -> Html {
     html! {
         div class="wide" { table class="steps" {
             thead {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::checker::{AnyState, Reachability, StateGraph};
 use redfence_model::explorer::report::group_thousands;
 use redfence_model::explorer::trace::{Choice, choices, follow};
@@ -85,7 +85,7 @@ impl<'a> Position<'a> {
     }
 
     /// On the small pair, says what to do and links to the other scenario.
-    pub(super) fn introduction(&self) -> Result<Markup, PageError> {
+    pub(super) fn introduction(&self) -> Result<Html, PageError> {
         let scenario = &self.selected.scenario;
         let Some(side) = SMALL_PAIR.iter().position(|name| *name == scenario.name) else {
             return Ok(html! {});
@@ -123,7 +123,7 @@ impl<'a> Position<'a> {
     }
 
     /// What can follow the current state.
-    pub(super) fn summary(&self) -> Markup {
+    pub(super) fn summary(&self) -> Html {
         html! {
             p class="reachability" role="status" data-pending[self.is_pending()] {
                 "From here: " (self.marks(&self.current, &[]))
@@ -148,7 +148,7 @@ impl<'a> Position<'a> {
     }
 
     /// The invariants that hold in the scenario's complete search, which is too large for a page.
-    fn known_verdicts(&self) -> Markup {
+    fn known_verdicts(&self) -> Html {
         let scenario = &self.selected.scenario;
         let holding = scenario.expect.iter().filter(|expect| expect.verdict == Verdict::Holds);
         let names: Vec<_> = holding.map(|expect| expect.property.name()).collect();
@@ -163,7 +163,7 @@ impl<'a> Position<'a> {
     }
 
     /// What is known to be violated and to hold in a question, and a link to its answer.
-    fn question_verdicts(&self) -> Markup {
+    fn question_verdicts(&self) -> Html {
         let name = self.selected.scenario.name;
         html! {
             @for (invariant, path) in &self.counterexamples {
@@ -183,7 +183,7 @@ impl<'a> Position<'a> {
     }
 
     /// Links to the scenario's counterexamples, which a search that was cut short may not reach.
-    fn known_traces(&self) -> Markup {
+    fn known_traces(&self) -> Html {
         let scenario = &self.selected.scenario;
         let violated = scenario.expect.iter().filter(|expect| expect.verdict == Verdict::Violated);
         let others =
@@ -198,12 +198,12 @@ impl<'a> Position<'a> {
     }
 
     /// What can follow this action.
-    pub(super) fn marks_after(&self, action: usize) -> Markup {
+    pub(super) fn marks_after(&self, action: usize) -> Html {
         self.marks(&self.successors[action], &[action])
     }
 
     /// `actions` lead from the current state to `state`. The mark of a violation plays the way there.
-    fn marks(&self, state: &AnyState, actions: &[usize]) -> Markup {
+    fn marks(&self, state: &AnyState, actions: &[usize]) -> Html {
         if self.is_pending() {
             return html! { span class="verdict unknown" { "searching\u{2026}" } };
         }
@@ -264,7 +264,7 @@ impl<'a> Position<'a> {
     }
 
     /// Draws the previous state, the current one, and those within two steps. Equal states are drawn once.
-    pub(super) fn drawing(&self, possible: &[Choice]) -> Result<Markup, PageError> {
+    pub(super) fn drawing(&self, possible: &[Choice]) -> Result<Html, PageError> {
         let (vertices, edges) = self.neighborhood(possible)?;
         let in_column = |column| vertices.iter().filter(move |vertex| vertex.column == column);
         let height =
@@ -337,7 +337,7 @@ impl<'a> Position<'a> {
         Ok((vertices, edges))
     }
 
-    fn vertex(&self, vertex: &Vertex, (x, y): (usize, usize)) -> Markup {
+    fn vertex(&self, vertex: &Vertex, (x, y): (usize, usize)) -> Html {
         let reachability = match vertex.column {
             _ if self.is_pending() => Reachability::Unknown,
             0 => self.nearest_after_previous(&vertex.state),

@@ -2,7 +2,7 @@
 //!
 //! The markup shows every diagram whole. `stepper.js` then hides what comes after the current step.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::explorer::draw::{Options, sliced};
 use redfence_model::explorer::trace::{STORED_VALUE, Trace, stored_value};
 
@@ -10,9 +10,9 @@ use redfence_model::explorer::trace::{STORED_VALUE, Trace, stored_value};
 pub(super) struct Pane<'a> {
     pub(super) trace: &'a Trace,
     /// A heading that distinguishes this pane from the other one.
-    pub(super) heading: Option<Markup>,
+    pub(super) heading: Option<Html>,
     /// For each step from 0, what to show beside the stored value. May be empty.
-    pub(super) notes: Vec<Markup>,
+    pub(super) notes: Vec<Html>,
     /// The trace shows a repair, so a property that it violates is one that the repair does not claim.
     pub(super) is_repair: bool,
 }
@@ -33,7 +33,7 @@ pub(super) struct StepLinks<'a> {
 
 /// Renders the stepper. Without `step_links`, it begins at step 0 and keeps the current step in the URL's
 /// fragment.
-pub(super) fn stepper(panes: &[Pane<'_>], step_links: Option<StepLinks<'_>>) -> Markup {
+pub(super) fn stepper(panes: &[Pane<'_>], step_links: Option<StepLinks<'_>>) -> Html {
     let last = panes.iter().map(|pane| pane.trace.steps.len()).max().unwrap_or(0);
     let at = step_links.map_or(last, |step_links| step_links.at);
     let options = Options { link: step_links.map(|it| it.link), bare: panes.len() > 1, ..Options::default() };
@@ -59,7 +59,7 @@ pub(super) fn stepper(panes: &[Pane<'_>], step_links: Option<StepLinks<'_>>) -> 
     }
 }
 
-fn button(name: &str, sign: &str, label: &str) -> Markup {
+fn button(name: &str, sign: &str, label: &str) -> Html {
     html! { button type="button" name=(name) title=(label) aria-label=(label) { (sign) } }
 }
 
@@ -68,11 +68,11 @@ pub(super) fn writes_value(trace: &Trace) -> bool {
     trace.steps.iter().flat_map(|step| &step.changes).any(|change| change.field == STORED_VALUE)
 }
 
-pub(super) fn value_badge(trace: &Trace, at: usize) -> Markup {
+pub(super) fn value_badge(trace: &Trace, at: usize) -> Html {
     html! { span class="fact value" { "Stored value " b { (stored_value(trace, at)) } } " " }
 }
 
-fn pane(Pane { trace, heading, notes, is_repair }: &Pane<'_>, at: usize, options: Options<'_>) -> Markup {
+fn pane(Pane { trace, heading, notes, is_repair }: &Pane<'_>, at: usize, options: Options<'_>) -> Html {
     let has_value = writes_value(trace);
     html! {
         section class="pane" {
@@ -108,7 +108,7 @@ fn pane(Pane { trace, heading, notes, is_repair }: &Pane<'_>, at: usize, options
 }
 
 /// Lists the stepper's keys.
-pub(super) fn keys() -> Markup {
+pub(super) fn keys() -> Html {
     html! {
         kbd { "\u{2190}" } " " kbd { "\u{2192}" } " step, " kbd { "Home" } " " kbd { "End" } " first and last step, "
         kbd { "n" } " next event, " kbd { "p" } " play or pause"

@@ -1,7 +1,7 @@
 //! The tour: a list of lessons, and a page for each, served or written to files.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::explorer::tour::{self, Lesson, Run, Scene, Side};
 use redfence_model::explorer::trace::Error;
 use redfence_model::world::Property;
@@ -28,7 +28,7 @@ impl Destination {
 }
 
 /// The list of lessons.
-pub(in super::super) fn page() -> Markup {
+pub(in super::super) fn page() -> Html {
     served_page(
         "Tour",
         "/tour",
@@ -37,7 +37,7 @@ pub(in super::super) fn page() -> Markup {
 }
 
 /// The lesson of this name, or the first.
-pub(in super::super) fn lesson(name: Option<&str>) -> Result<Markup, PageError> {
+pub(in super::super) fn lesson(name: Option<&str>) -> Result<Html, PageError> {
     let mut numbered = (1..).zip(tour::lessons());
     let Some((number, lesson)) = numbered.find(|(_, lesson)| name.is_none_or(|name| lesson.name == name))
     else {
@@ -64,11 +64,11 @@ pub(crate) fn files(manual: Option<&str>) -> Result<Vec<(String, String)>, Error
 }
 
 /// A link to a lesson on the server.
-pub(super) fn link(lesson: &Lesson) -> Markup {
+pub(super) fn link(lesson: &Lesson) -> Html {
     html! { a href=(Destination::Server.address(lesson)) { (lesson.title) } }
 }
 
-fn contents(destination: Destination) -> Markup {
+fn contents(destination: Destination) -> Html {
     html! {
         @for paragraph in tour::INTRODUCTION { p { (prose(paragraph)) } }
         ol {
@@ -77,7 +77,7 @@ fn contents(destination: Destination) -> Markup {
     }
 }
 
-fn article(number: usize, lesson: &Lesson, destination: Destination) -> Result<Markup, Error> {
+fn article(number: usize, lesson: &Lesson, destination: Destination) -> Result<Html, Error> {
     let runs = lesson.runs()?;
     let sides = || lesson.sides.iter().zip(&runs);
     let panes: Vec<Pane<'_>> = ["Failure", "Repair"]
@@ -126,7 +126,7 @@ fn article(number: usize, lesson: &Lesson, destination: Destination) -> Result<M
     })
 }
 
-fn pager(current: usize, destination: Destination) -> Markup {
+fn pager(current: usize, destination: Destination) -> Html {
     html! {
         nav class="pager" aria-label="Lessons" { @for (number, lesson) in (1..).zip(tour::lessons()) {
             a href=(destination.address(lesson)) title=(lesson.title) aria-label=(format!("{number}. {}", lesson.title))
@@ -168,7 +168,7 @@ fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, destinati
     Pane { trace, heading: Some(heading), notes, is_repair: holds }
 }
 
-fn table(side: &Side, run: &Run) -> Markup {
+fn table(side: &Side, run: &Run) -> Html {
     let (columns, trace) = (run.columns(), &run.trace);
     html! {
         section {
@@ -200,7 +200,7 @@ fn trace_url(run: &Run) -> String {
 }
 
 /// Text with code between backticks.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Html {
     html! { @for (index, part) in text.split('`').enumerate() {
         @if index % 2 == 1 { code { (part) } } @else { (part) }
     } }

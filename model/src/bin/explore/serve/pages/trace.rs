@@ -1,7 +1,7 @@
 //! The page of one trace: its diagram, the current state, and the alternative next steps.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use redfence_model::explorer::trace::{Change, Choice, Trace, choices};
 use redfence_model::explorer::{report, tour};
 use redfence_model::world::{Hint, Kind, Property, Settings, question, scenario};
@@ -20,7 +20,7 @@ pub(in super::super) fn page(
     at: Option<usize>,
     origin: Option<&SelectedTrace>,
     knowledge: &Knowledge<'_>,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let last = selected.len();
     let at = at.unwrap_or(last);
     if at > last {
@@ -68,7 +68,7 @@ fn subject(scenario: &scenario::Scenario) -> &'static str {
     if question::is_question(scenario.name) { scenario.shows } else { scenario.name }
 }
 
-fn heading(selected: &SelectedTrace) -> Markup {
+fn heading(selected: &SelectedTrace) -> Html {
     let name = selected.scenario.name;
     html! {
         @match selected.source {
@@ -93,12 +93,12 @@ fn heading(selected: &SelectedTrace) -> Markup {
 }
 
 /// Completes "a trace that".
-fn goal(property: Property) -> Markup {
+fn goal(property: Property) -> Html {
     prose(&report::looked_for(property.as_str(), property.kind()))
 }
 
 /// The trace that a fork comes from, with the last step they share marked.
-fn fork_origin(selected: &SelectedTrace, origin: &SelectedTrace) -> Markup {
+fn fork_origin(selected: &SelectedTrace, origin: &SelectedTrace) -> Html {
     let shared = selected.path.iter().zip(&origin.path).take_while(|(one, other)| one == other).count();
     html! {
         section {
@@ -114,7 +114,7 @@ fn fork_origin(selected: &SelectedTrace, origin: &SelectedTrace) -> Markup {
 }
 
 /// The properties that still hold after a step, and those that it reaches.
-fn property_badges(selected: &SelectedTrace, at: usize) -> Markup {
+fn property_badges(selected: &SelectedTrace, at: usize) -> Html {
     let violated = &selected.trace.moment(at).violated;
     let step = at.checked_sub(1).map(|index| &selected.trace.steps[index]);
     let expect = selected.scenario.expect.iter().map(|expect| expect.property);
@@ -132,7 +132,7 @@ fn property_badges(selected: &SelectedTrace, at: usize) -> Markup {
     }
 }
 
-pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
+pub(super) fn differences(trace: &Trace, at: usize) -> Html {
     let changes: &[Change] = at.checked_sub(1).map_or(&[], |index| &trace.steps[index].changes);
     html! {
         section id="changes" data-follows {
@@ -159,7 +159,7 @@ pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
     }
 }
 
-fn next_steps(selected: &SelectedTrace, at: usize, possible: &[Choice], position: &Position<'_>) -> Markup {
+fn next_steps(selected: &SelectedTrace, at: usize, possible: &[Choice], position: &Position<'_>) -> Html {
     let taken = selected.path.get(at);
     html! {
         section id="choices" data-follows {
@@ -186,7 +186,7 @@ fn next_steps(selected: &SelectedTrace, at: usize, possible: &[Choice], position
     }
 }
 
-fn links(selected: &SelectedTrace) -> Markup {
+fn links(selected: &SelectedTrace) -> Html {
     let all = scenario::everything();
     let name = selected.scenario.name;
     let trace_id = selected.trace_id();
@@ -225,7 +225,7 @@ fn links(selected: &SelectedTrace) -> Markup {
 }
 
 /// The trace's assumptions, in a collapsed section. A trace file does not record the model's `settings`.
-pub(super) fn assumptions(trace: &Trace, settings: Option<&Settings>) -> Markup {
+pub(super) fn assumptions(trace: &Trace, settings: Option<&Settings>) -> Html {
     html! {
         details { summary { "What is assumed" }
             dl {
@@ -243,7 +243,7 @@ pub(super) fn assumptions(trace: &Trace, settings: Option<&Settings>) -> Markup 
 }
 
 /// Explains the terms in the assumptions of a scenario.
-fn explanation(settings: &Settings) -> Markup {
+fn explanation(settings: &Settings) -> Html {
     html! {
         p class="keys" {
             "The number after a fault says how often it may occur."
@@ -260,7 +260,7 @@ fn explanation(settings: &Settings) -> Markup {
 }
 
 /// Tables of the whole state after step `at`, in which the fields that this step changed are highlighted.
-pub(super) fn state_tables(trace: &Trace, at: usize) -> Markup {
+pub(super) fn state_tables(trace: &Trace, at: usize) -> Html {
     let fields = trace.moment(at).fields();
     let changes: &[Change] = at.checked_sub(1).map_or(&[], |index| &trace.steps[index].changes);
     let changed =
@@ -300,7 +300,7 @@ fn field_label(field: &str) -> &str {
 }
 
 /// The table of steps, in a collapsed section.
-pub(super) fn collapsed_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String) -> Markup {
+pub(super) fn collapsed_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String) -> Html {
     html! {
         details class="table-form" {
             summary { "The diagram as a table" }
@@ -314,7 +314,7 @@ pub(in super::super) fn table(
     trace: &Trace,
     at: Option<usize>,
     link: Option<&dyn Fn(usize) -> String>,
-) -> Markup {
+) -> Html {
     let timed = trace.clock.ttl.is_some();
     html! {
         div class="wide" { table class="steps" {
