@@ -219,7 +219,7 @@ impl<const MAX: usize> Session<MAX> {
                 // If the lease has ended, release it on all nodes. Otherwise further failing extensions could
                 // keep its keys on a minority until the tombstones have expired.
                 let must_release =
-                    has_ended && renewing.extends() && !mutated!(config.mutants, MissedKeyStays);
+                    has_ended && renewing.releases_ended_lease() && !mutated!(config.mutants, MissedKeyStays);
                 if must_release && renewing.is_release_under_way {
                     self.phase = Phase::ReleaseDeferred;
                 } else if must_release {

@@ -7,7 +7,7 @@ use core::hash::{Hash, Hasher};
 use super::extension::{Extension, Purpose};
 use super::keys::KeyTracker;
 use super::{Output, Reply};
-use crate::redlock::{Config, Event, ExtendFailure, LostReason, Round};
+use crate::redlock::{Config, Event, ExtendFailure, Round};
 use crate::values::symmetry::ByNode;
 use crate::values::tally::NodeId;
 use crate::values::time::Timestamp;
@@ -26,9 +26,10 @@ impl<const MAX: usize> RenewPhase<MAX> {
         Self { extension, outcome_pending: true, is_release_under_way: false }
     }
 
-    /// False for a check, which never writes.
-    pub(super) fn extends(&self) -> bool {
-        self.extension.purpose != Purpose::Check
+    /// Whether a tombstone makes this round remove the lease's other keys. A check never writes. Nor does a round that
+    /// has won: its caller may be releasing the lease by now, and would find no keys (`R31`).
+    pub(super) fn releases_ended_lease(&self) -> bool {
+        self.extension.purpose != Purpose::Check && !self.extension.has_won()
     }
 
     /// Counts one reply. Returns true when every node has replied to the round.
@@ -40,7 +41,6 @@ impl<const MAX: usize> RenewPhase<MAX> {
         (node, round, reply): (NodeId, Round, Reply),
         out: &mut Vec<Output>,
     ) -> bool {
-        let extends = self.extends();
         let extension = &mut self.extension;
         let won_until = match round {
             Round::Extend(_) => extension.count(config, now, node, reply),
@@ -64,9 +64,6 @@ impl<const MAX: usize> RenewPhase<MAX> {
         {
             self.outcome_pending = false;
             out.push(Output::Event(outcome));
-        } else if extends && extension.has_won() && has_ended {
-            // The tombstone arrived after the caller was told that the lease is extended.
-            out.push(Output::Event(Event::Lost(LostReason::QuorumGone)));
         }
         if !has_ended {
             extension.restore(keys, config, out);
@@ -91,7 +88,7 @@ mod tests {
     use core::time::Duration;
 
     use crate::mutant::Mutants;
-    use crate::redlock::{Config, Event, Input, LostReason, Mode, Output, Reply, Round, Session};
+    use crate::redlock::{Config, Event, Input, Mode, Output, Reply, Round, Session};
     use crate::wait::retry::Backoff;
     use crate::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
 
@@ -108,11 +105,11 @@ mod tests {
         mutants: Mutants::NONE,
     };
 
-    /// The outputs of a round in which two nodes have the key, and the third a tombstone.
-    fn with_a_late_tombstone(session: &mut Session<3>) -> Vec<Output> {
+    const HELD: Reply = Reply::Held { remaining_ttl: 10_000, epoch: Some(1) };
+
+    fn outputs_after(session: &mut Session<3>, replies: &[Reply]) -> Vec<Output> {
         let mut out = Vec::new();
-        let held = Reply::Held { remaining_ttl: 10_000, epoch: Some(1) };
-        for (node, reply) in [held, held, Reply::Tombstone].into_iter().enumerate() {
+        for (node, &reply) in replies.iter().enumerate() {
             let input = Input::Reply { node: NodeId::new(node), round: Round::Extend(1), reply };
             session.handle(&CONFIG, Timestamp::ORIGIN, input, &mut out);
         }
@@ -120,16 +117,12 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_reports_a_late_tombstone_and_releases_the_lease() {
+    fn an_extension_that_meets_a_tombstone_releases_the_lease() {
         let mut session = Session::renew(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
-        let out = with_a_late_tombstone(&mut session);
+        let out = outputs_after(&mut session, &[HELD, Reply::Tombstone]);
         let is_expected = matches!(
             out[..],
-            [
-                Output::Event(Event::Extended { .. }),
-                Output::Event(Event::Lost(LostReason::QuorumGone)),
-                Output::Send { round: Round::Release, .. },
-            ]
+            [Output::Event(Event::NotExtended { .. }), Output::Send { round: Round::Release, .. }]
         );
         assert!(is_expected, "{out:?}");
     }
@@ -138,11 +131,8 @@ mod tests {
     fn an_extension_releases_the_lease_only_after_the_release_of_its_host() {
         let mut session = Session::renew(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
         session.handle(&CONFIG, Timestamp::ORIGIN, Input::ReleaseUnderWay(true), &mut Vec::new());
-        let out = with_a_late_tombstone(&mut session);
-        assert!(
-            matches!(out[..], [Output::Event(Event::Extended { .. }), Output::Event(Event::Lost(_))]),
-            "{out:?}"
-        );
+        let out = outputs_after(&mut session, &[HELD, Reply::Tombstone]);
+        assert!(matches!(out[..], [Output::Event(Event::NotExtended { .. })]), "{out:?}");
 
         let mut out = Vec::new();
         session.handle(&CONFIG, Timestamp::ORIGIN, Input::ReleaseUnderWay(false), &mut out);
@@ -150,9 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn a_check_keeps_its_outcome_after_a_late_tombstone() {
-        let mut session = Session::check(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
-        let out = with_a_late_tombstone(&mut session);
-        assert!(matches!(out[..], [Output::Event(Event::Extended { .. })]), "{out:?}");
+    fn a_tombstone_after_the_outcome_changes_nothing() {
+        for begin in [Session::renew, Session::check] {
+            let mut session = begin(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
+            let out = outputs_after(&mut session, &[HELD, HELD, Reply::Tombstone]);
+            assert!(matches!(out[..], [Output::Event(Event::Extended { .. })]), "{out:?}");
+        }
     }
 }

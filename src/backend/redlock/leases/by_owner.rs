@@ -241,7 +241,7 @@ impl Redlock {
                 Some(Event::Extended { valid_until, .. }) => return (LeaseStatus::Held(valid_until), report),
                 // No node was asked.
                 _ if owner == Owner::CONFLICT => return lost(report, &NodeAnswer::Silent),
-                Some(Event::NotExtended { reason: ExtendFailure::Lost, .. } | Event::Lost(_)) => {
+                Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
                     return lost(report, &NodeAnswer::Extended);
                 }
                 _ => {}

@@ -171,8 +171,6 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 self.state.lease.stage = Stage::Ended;
                 App::Over
             }
-            // The release or break that left the tombstone has already ended the promised validity.
-            Event::Lost(_) => return,
             _ => App::Failed,
         };
     }

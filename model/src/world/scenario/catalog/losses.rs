@@ -39,6 +39,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         ticks: 0,
         ..faults(by_owner, Faults { end: 1, renew: 1, ..NONE })
     };
+    // B's heartbeat is answered, and its request to node 2 is still on its way.
+    let after_heartbeat = Settings {
+        prefix: const {
+            &[begin(A), Serve(A, ALL_NODES), hand_over(), agent(1, Stateless::Renew(4)), Serve(1, &[0, 1])]
+        },
+        ..beside_heartbeat
+    };
     let on_one_host = Settings {
         one_host: true,
         ..faults(beside_heartbeat, Faults { end: 1, renew: 1, verify: 1, loss: 1, ..NONE })
@@ -130,6 +137,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "a heartbeat meets the tombstone of its own host's release, and removes no key before that release has its outcome",
             on_one_host,
             333_525,
+            &[holds(TrueLoss), holds(Finality), reached(Ended)],
+        ),
+        scenario(
+            "r14-answered-heartbeat",
+            "a heartbeat that has been answered meets the tombstone of another host's release, and removes no key",
+            after_heartbeat,
+            1,
             &[holds(TrueLoss), holds(Finality), reached(Ended)],
         ),
         scenario(
