@@ -118,9 +118,7 @@ def test_arguments_of_the_wrong_type_are_explained(rf, tasks, key):
 def test_the_advice_of_budget_errors_works(rf, key):
     budget = rf.budget(key)
     budget.open(100)
-    with pytest.raises(redfence.AboveReservation, match="reserve 0 and settle the difference in full"):
-        budget.reserve(100).settle(400)
-    assert budget.reserve(0).settle(300, in_full=True).spent == 400
+    assert budget.reserve(100).settle(400).spent == 400
     rf.memory.write(key, ["a"])
     for call in (budget.account, lambda: budget.open(1)):
         with pytest.raises(redfence.RedfenceError, match=f"{re.escape(key)}.*delete the value"):

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from support import LIMIT, eventually, waiters
+from support import LIMIT, elsewhere, eventually, waiters
 from test_held_keys import is_free
 from test_updates import give_up, increment, leases, refusal, reserve, take_priority
 
@@ -343,3 +343,22 @@ def test_within_a_locked_update_of_one_of_its_keys_it_is_refused(rf, flaky, keys
 
     with pytest.raises(redfence.Rejected, match="would wait for itself"):
         flaky.memory.update(keys[0], outer, lock=True)
+
+
+def test_after_a_miss_it_queues_for_all_busy_locks_at_once(rf, keys, update_all, setting):
+    setting("fallback.MAX_LOCK_WAIT", 1)
+    held = [rf.acquire(key) for key in keys]
+
+    def overtaken_until_released(old):
+        if held[0].held:
+            elsewhere(rf.memory.write, keys[0], 0, lease=())
+        return dict.fromkeys(old, 1)
+
+    with ThreadPoolExecutor(1) as pool:
+        updating = pool.submit(update_all, rf, keys, overtaken_until_released)
+        try:
+            eventually(lambda: all(waiters(rf, key) for key in keys))
+        finally:
+            for lease in held:
+                lease.release()
+        assert updating.result(LIMIT) == dict.fromkeys(keys, 1)

@@ -130,7 +130,7 @@ async def test_overspending_in_a_block_raises_the_first_error(arf, key):
     await arf.budget(key).open(10)
     with pytest.raises(redfence.AboveReservation):
         async with arf.budget(key).reserve(4) as reservation:
-            await reservation.settle(5)
+            await reservation.settle(5, in_full=False)
     assert (await arf.budget(key).account()).spent == 4
 
 

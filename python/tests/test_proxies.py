@@ -69,7 +69,9 @@ def nginx(tmp_path_factory):
     make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=redfence"
     make += " -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out certificate.pem"
     subprocess.run(make.split(), cwd=folder, check=True, capture_output=True)
-    server = redfence.Server(listen="127.0.0.1:0")
+    command = [redfence.server.binary(), "serve", "--embedded=3", "--listen=127.0.0.1:0", "--stop-with-stdin"]
+    server = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    url = server.stdout.readline().strip()
     shipped = (Path(__file__).parents[2] / "deploy/nginx/redfence.conf").read_text()
     temporary = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 
@@ -83,8 +85,8 @@ def nginx(tmp_path_factory):
                 ssl_certificate certificate.pem; ssl_certificate_key key.pem;
                 server {{
                     listen 127.0.0.1:{ports["plain"]}; listen 127.0.0.1:{ports["tls"]} ssl;
-                    {shipped.replace("http://127.0.0.1:7420", server.url)}
-                    location /decoding/ {{ proxy_pass {server.url}/; }}
+                    {shipped.replace("http://127.0.0.1:7420", url)}
+                    location /decoding/ {{ proxy_pass {url}/; }}
                 }}
                 server {{
                     listen 127.0.0.1:{ports["mutual"]} ssl;
@@ -99,7 +101,7 @@ def nginx(tmp_path_factory):
     with process:
         yield ports, folder / "certificate.pem"
         process.kill()
-    server.stop()
+    server.communicate()
 
 
 def test_nginx_keeps_names_intact_below_a_prefix(nginx):

@@ -38,7 +38,7 @@ def test_a_store_that_forgets_needs_the_option():
             refusing = stack.enter_context(redfence.local(store=url))
             trusting = stack.enter_context(redfence.local(store=f"{url}?trust_settings=yes"))
         trusting.memory.write("key", 1)
-        with pytest.raises(redfence.Rejected, match=r"appendonly yes.*trust_settings=yes"):
+        with pytest.raises(redfence.Unavailable, match=r"appendonly yes.*trust_settings=yes"):
             refusing.memory.update("key", lambda number: number + 1)
         assert refusing.memory.get("key") == 1
 

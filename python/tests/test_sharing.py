@@ -148,8 +148,6 @@ def test_half_sharing_warns_and_names_the_fix(nodes, server, tmp_path, monkeypat
     assert warned[0].filename == __file__
     with pytest.raises(redfence.SharingWarning, match="pass nodes="):
         redfence.local(store=f"sqlite:{tmp_path}/memory")
-    with pytest.raises(redfence.SharingWarning, match="this machine; pass store="):
-        redfence.shared(directory=tmp_path, nodes=nodes)
     monkeypatch.setenv("REDFENCE_URL", server.url)
     with pytest.raises(redfence.SharingWarning, match="shared"):
         redfence.local()
@@ -227,7 +225,7 @@ def test_a_postgres_back_end_is_the_default_store(monkeypatch):
     url = "postgresql://app@a,b/agents"
     monkeypatch.setenv("REDFENCE_BACKEND", url)
     settings = Settings.of(None, None, False)
-    settings.warn_if_half_shared("this process")
+    settings.warn_if_half_shared()
     assert settings.environment()["REDFENCE_BACKEND"] == settings.environment()["REDFENCE_STORE"] == url
     assert Settings.of(None, "in-process", False).store == "in-process"
     assert Settings.of("embedded:3", None, False).store == ""

@@ -109,6 +109,22 @@ async def test_a_refused_cost_is_charged_at_least_the_reservation(rf, either, ta
     assert totals(rf, key) == (charged, 0)
 
 
+async def test_an_interrupted_call_is_charged_its_reservation(rf, arf, tasks, key):
+    is_calling = asyncio.Event()
+
+    async def call_model(claim):
+        claim.spend(0)
+        is_calling.set()
+        await asyncio.Event().wait()
+
+    tasks.add("t")
+    working = asyncio.create_task(arf.tasks(key).work(call_model, budget=arf.budget(key), reserve=50))
+    await is_calling.wait()
+    working.cancel()
+    await asyncio.wait([working])
+    eventually(lambda: totals(rf, key) == (50, 0))
+
+
 HUNG = ("dead", 1, "the function did not return within max_hold (0.2 s)")
 
 

@@ -67,7 +67,8 @@ pub enum FileError<E = Infallible> {
 
 fn why_conflicts(attempts: u32, is_open: bool) -> String {
     if is_open {
-        return "a process keeps it open for writing, and would lose what it writes later; close it there"
+        return "a process keeps it open for writing, and would lose what it writes later; close it there. NFS and SMB can \
+                report that for every file, so keep it on a local file system"
             .to_owned();
     }
     format!("each of {attempts} attempts met another writer or lost the lock")

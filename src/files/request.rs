@@ -196,7 +196,7 @@ impl FileRequest {
     }
 
     async fn acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
-        let mut request = self.locks.lock(lock_name);
+        let mut request = self.locks.lock(lock_name).for_work();
         if let Some(ttl) = self.ttl {
             request = request.ttl(ttl);
         }

@@ -83,7 +83,7 @@ pub enum NodeError {
     Exhausted(String),
     /// The server may evict lock keys, so it grants nothing. It still extends and releases.
     #[error(
-        "it may evict locks, so it grants none: it has a maxmemory, and maxmemory-policy is {0}; on the running \
+        "it may evict locks, so it grants none: maxmemory-policy is {0}, and maxmemory is not known to be 0; on the running \
          server, run CONFIG SET maxmemory-policy noeviction and CONFIG REWRITE, or accept the risk with trust_settings=yes in its URL"
     )]
     Evicts(

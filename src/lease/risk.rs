@@ -154,7 +154,7 @@ impl RedisSettings {
 
     fn eviction(&self) -> Option<Risk> {
         let policy = self.eviction_policy()?;
-        let limit = self.number("maxmemory")?;
+        let limit = self.number("maxmemory");
         Memory { limit, policy }.evicts_locks().then(|| Risk {
             check: "eviction",
             is_problem: true,

@@ -125,6 +125,14 @@ impl LockRequest {
         self
     }
 
+    /// For a caller that stops its work when the lock is lost. A stuck one then cannot hold it for ever.
+    pub(crate) fn for_work(mut self) -> Self {
+        if matches!(self.defaults.max_hold, MaxHold::Default) {
+            self.defaults.max_hold = MaxHold::OfWork;
+        }
+        self
+    }
+
     pub(crate) fn without_max_hold(mut self) -> Self {
         self.defaults.max_hold = MaxHold::Unlimited;
         self

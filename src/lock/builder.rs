@@ -264,8 +264,8 @@ impl LockBuilder {
         self
     }
 
-    /// Limits the total time for which a lock is extended automatically; at least 1 ms. Default: 1 h, or the
-    /// TTL if that is longer.
+    /// Limits the total time for which a lock is extended automatically; at least 1 ms. By default, a guard
+    /// has no limit. `run` and updates, which stop their work, have 1 h, or the TTL if that is longer.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.defaults.max_hold = MaxHold::Given(max_hold);
         self

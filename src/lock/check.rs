@@ -24,8 +24,10 @@ pub(super) struct Defaults {
 /// The limit of automatic extension.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MaxHold {
-    /// An hour, or the TTL if that is longer.
+    /// None, because a guard's holder would not notice it.
     Default,
+    /// The default if the loss of the lock stops the work: an hour, or the TTL if that is longer.
+    OfWork,
     Given(Duration),
     Unlimited,
 }
@@ -52,9 +54,9 @@ impl Defaults {
     /// The maximum hold, or `None` for no limit.
     pub(super) fn hold_limit(&self) -> Option<Duration> {
         match self.max_hold {
-            MaxHold::Default => Some(self.ttl.max(HOUR)),
+            MaxHold::OfWork => Some(self.ttl.max(HOUR)),
             MaxHold::Given(limit) => Some(limit),
-            MaxHold::Unlimited => None,
+            MaxHold::Default | MaxHold::Unlimited => None,
         }
     }
 

@@ -77,7 +77,8 @@ impl MinHoldRequest {
     }
 
     async fn acquire(self) -> Result<(Holding, Lease), AcquireError> {
-        let Self { mut request, span } = self;
+        let Self { request, span } = self;
+        let mut request = request.for_work();
         let what = "a minimum hold";
         let locks = request.locks.clone();
         let hold = MinHold::new(&locks, span, request.defaults.ttl, None);

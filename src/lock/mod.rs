@@ -108,8 +108,8 @@ impl DistributedLock {
         self.lock(lock_name.as_ref()).try_acquire().await
     }
 
-    /// Waits for the lock without a time limit. The lease is extended while the guard lives, up to the
-    /// [maximum hold](crate::LockBuilder::max_hold). Unlike [`run`](Self::run), this stops no work after a loss.
+    /// Waits for the lock without a time limit. The lease is extended while the guard lives, unless you set
+    /// a [maximum hold](crate::LockBuilder::max_hold). Unlike [`run`](Self::run), this stops no work after a loss.
     ///
     /// Waiters are served in order of arrival. The tasks of one client share one queue entry, so they take
     /// turns with other processes. A release wakes the next waiter, which also polls in case that notice is

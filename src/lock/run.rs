@@ -75,7 +75,7 @@ impl LockRequest {
     where
         F: Future<Output = T>,
     {
-        let guard = self.auto_extend(true).acquire().await?;
+        let guard = self.auto_extend(true).for_work().acquire().await?;
         guard.run_under(work).await
     }
 

@@ -22,6 +22,7 @@ pub(super) struct Settings {
     pub(super) auto_extend: bool,
     timeout: Option<Duration>,
     pub(super) max_hold: Option<Duration>,
+    is_for_work: bool,
     backoff: Option<(Duration, Duration)>,
     pub(super) label: Option<String>,
 }
@@ -34,10 +35,17 @@ impl<K> Request<K> {
             auto_extend: true,
             timeout: None,
             max_hold: None,
+            is_for_work: false,
             backoff: None,
             label: None,
         };
         Self { kind, settings }
+    }
+
+    /// For `run`, which extends its leases, and stops its work at their maximum hold.
+    pub(super) fn for_work(mut self) -> Self {
+        self.settings.is_for_work = true;
+        self.auto_extend(true)
     }
 
     /// Overrides [`LockBuilder::ttl`](crate::LockBuilder::ttl).
@@ -85,6 +93,9 @@ impl Settings {
     /// The request for one of the locks, without a timeout.
     pub(super) fn lock(&self, name: &str) -> LockRequest {
         let mut request = self.locks.lock(name).ttl(self.ttl).auto_extend(self.auto_extend);
+        if self.is_for_work {
+            request = request.for_work();
+        }
         if let Some(max_hold) = self.max_hold {
             request = request.max_hold(max_hold);
         }

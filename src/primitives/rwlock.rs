@@ -108,7 +108,7 @@ impl Request<Read> {
         F: Future<Output = T>,
     {
         let lock = (self.settings.locks.clone(), self.kind.0.clone(), Access::Read);
-        run(lock, self.auto_extend(true).acquire().await?.guard, work).await
+        run(lock, self.for_work().acquire().await?.guard, work).await
     }
 }
 
@@ -140,7 +140,7 @@ impl Request<Write> {
         F: Future<Output = T>,
     {
         let lock = (self.settings.locks.clone(), self.kind.0.clone(), Access::Write);
-        run(lock, self.auto_extend(true).acquire().await?.guard, work).await
+        run(lock, self.for_work().acquire().await?.guard, work).await
     }
 }
 

@@ -156,7 +156,7 @@ impl Request<All> {
     where
         F: Future<Output = T>,
     {
-        let guard = self.auto_extend(true).acquire().await?;
+        let guard = self.for_work().acquire().await?;
         let outcome = tokio::select! {
             biased;
             lost = guard.lost() => Err(lost),

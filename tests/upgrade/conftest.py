@@ -20,11 +20,17 @@ def recorded(release):
 
 
 @pytest.fixture(params=["sqlite", "redis", "postgres"])
-def store(request, recorded, stack, tmp_path):
-    """The URL of a copy of the release's store."""
-    if request.param == "sqlite":
+def store(request, program, recorded, stack, tmp_path):
+    """The URL of a copy of the release's store, without its unfinished import."""
+    url = copy_of_store(request.param, recorded, stack, tmp_path)
+    program.run("memory", "abandon-import", f"--store={url}")
+    return url
+
+
+def copy_of_store(kind, recorded, stack, tmp_path):
+    if kind == "sqlite":
         return f"sqlite:{shutil.copy(recorded / 'store.sqlite', tmp_path)}"
-    if request.param == "redis":
+    if kind == "redis":
         url = Node(stack).url
         with (recorded / "store.aof").open("rb") as log:
             subprocess.run([require("redis-cli"), "-u", url, "--pipe"], stdin=log, check=True)

@@ -25,6 +25,7 @@ def http(program, recorded, tmp_path, sent):
     # A store drops its operations after an hour.
     with closing(sqlite3.connect(store)) as database, database:
         database.execute("UPDATE applied SET recorded = ?", [time.time_ns() // 1000])
+    program.run("memory", "abandon-import", f"--store=sqlite:{store}")
     options = ["--embedded=3", f"--store=sqlite:{store}", "--listen=127.0.0.1:0", "--json", PATIENT]
     with (
         embeddings_service(sent) as url,

@@ -5,14 +5,23 @@ use redfence::memory::{
     Store, StoreError, Written,
 };
 
+use crate::global::GlobalArgs;
+
 /// Every call fails, and names the option. Memory inside the process would be lost at the next restart.
 #[derive(Debug)]
-pub(crate) struct AbsentStore;
+pub(crate) struct AbsentStore {
+    reason: String,
+}
 
 impl AbsentStore {
+    pub(crate) fn new(global: &GlobalArgs) -> Self {
+        let default =
+            "this server has only locks; for shared memory, start it with --store or REDFENCE_STORE";
+        Self { reason: global.store_refusal.as_deref().unwrap_or(default).to_owned() }
+    }
+
     fn refuse<T>(&self) -> Result<T, StoreError> {
-        let what = "this server has only locks; for shared memory, start it with --store or REDFENCE_STORE";
-        Err(StoreError::Unsupported { store: self.name().to_owned(), what: what.to_owned() })
+        Err(StoreError::Unsupported { store: self.name().to_owned(), what: self.reason.clone() })
     }
 }
 

@@ -162,19 +162,18 @@ pub(crate) fn shared_name(
 }
 
 pub(crate) const fn shared_usage(command: Option<&Command>) -> crate::global::SharedUsage {
-    let (needs_store, only_reads) = match command {
-        Some(Command::Memory(_)) => (true, false),
-        #[cfg(feature = "mcp")]
-        Some(Command::Mcp(_)) => (true, false),
+    let (needs_locks, only_reads) = match command {
+        Some(Command::Acquire(_) | Command::Run { .. } | Command::Edit { .. }) => (true, false),
+        Some(Command::Status(_)) => (true, true),
         #[cfg(feature = "serve")]
         Some(Command::Serve(_)) => (true, false),
         #[cfg(feature = "serve")]
-        Some(Command::Overview(_)) => (true, true),
-        Some(Command::List(_) | Command::Status(_) | Command::Watch(_) | Command::Ready(_)) => (false, true),
+        Some(Command::Overview(_)) => (false, true),
+        Some(Command::List(_) | Command::Watch(_) | Command::Ready(_)) => (false, true),
         _ => (false, false),
     };
     let must_exist = matches!(command, Some(Command::Doctor(args)) if args.require_existing);
-    crate::global::SharedUsage { needs_store, only_reads, must_exist }
+    crate::global::SharedUsage { needs_locks, only_reads, must_exist }
 }
 
 /// The matches of the innermost subcommand, which include all global options.

@@ -1,8 +1,10 @@
 //! A store that is opened in the background, so that a command can serve or show locks during a store outage.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use redfence::memory::dump::unfinished_imports;
 use redfence::memory::removed_keys::RemovedKeys;
 use redfence::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
@@ -12,7 +14,9 @@ use tokio::sync::watch;
 
 use crate::global::StoreServer;
 use crate::output::note;
+use crate::remedy::FINISH_IMPORT;
 
+#[cfg(feature = "serve")]
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The default of [`Store::request_timeout`].
@@ -21,15 +25,19 @@ const TIMEOUT_BEFORE_OPENING: Duration = Duration::from_secs(5);
 const UNKNOWN_NAME: &str = "the store";
 
 /// Requests wait for the first attempt to open the store. If it fails, they fail until another succeeds.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct DeferredStore {
     server: Option<StoreServer>,
     url: StoreUrl,
     redis_prefix: String,
     options: StoreOptions,
-    store: OnceLock<Arc<dyn Store>>,
+    store: Arc<OnceLock<Arc<dyn Store>>>,
     /// The result of the latest attempt.
     attempt: watch::Sender<Option<Result<(), OpenFailure>>>,
+    /// Whether the store has been seen without an unfinished import.
+    is_complete: Arc<AtomicBool>,
+    /// Whether requests fail until then.
+    awaits_imports: bool,
 }
 
 /// The error of an attempt, in a form that can be given to every request.
@@ -72,9 +80,35 @@ impl DeferredStore {
             url,
             redis_prefix,
             options,
-            store: OnceLock::new(),
+            store: Arc::default(),
             attempt: watch::Sender::default(),
+            is_complete: Arc::default(),
+            awaits_imports: false,
         })
+    }
+
+    /// The same store for programs and models. If it is opened with an unfinished import, it is unavailable until that
+    /// is completed or abandoned: its values would be wrong, and the repeated import would erase their changes.
+    pub(crate) fn for_clients(&self) -> Arc<Self> {
+        Arc::new(Self { awaits_imports: true, ..self.clone() })
+    }
+
+    /// Logs why clients cannot use a store that has just been opened.
+    pub(crate) async fn report_imports(&self) {
+        if let Some(store) = self.store.get()
+            && let Err(error) = self.require_complete(&**store).await
+        {
+            note!("serving only locks: {}", error.with_causes());
+        }
+    }
+
+    async fn require_complete(&self, store: &dyn Store) -> Result<(), StoreError> {
+        if let Some(import) = unfinished_imports(store).await?.pop() {
+            let source = format!("{import}; {FINISH_IMPORT}").into();
+            return Err(StoreError::Unavailable { store: store.name().to_owned(), source });
+        }
+        self.is_complete.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     #[cfg(feature = "serve")]
@@ -94,12 +128,13 @@ impl DeferredStore {
     }
 
     /// Retries even after permanent errors, because exiting would end the leases that the server now serves.
+    #[cfg(feature = "serve")]
     pub(crate) async fn retry_until_open(self: Arc<Self>) {
         while self.open().await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         note!("{} is available", self.name());
-        crate::store::warn_of_imports(&*self).await;
+        self.report_imports().await;
     }
 
     async fn opened(&self) -> Result<&dyn Store, StoreError> {
@@ -109,7 +144,13 @@ impl DeferredStore {
         // An attempt sets the store before its result, so they are read in the other order.
         let failure = self.attempt.borrow().clone().and_then(Result::err);
         let store = self.store.get().map(|store| &**store);
-        store.ok_or_else(|| failure.expect("an attempt without a store has failed").into_error())
+        let store =
+            store.ok_or_else(|| failure.expect("an attempt without a store has failed").into_error())?;
+        if self.awaits_imports && !self.is_complete.load(Ordering::Relaxed) {
+            // Boxed to keep the future of every later request small.
+            Box::pin(self.require_complete(store)).await?;
+        }
+        Ok(store)
     }
 }
 

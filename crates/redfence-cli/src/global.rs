@@ -21,7 +21,7 @@ use crate::parse::{address_list, duration, duration_text, listen_address, option
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(all(unix, feature = "serve")), allow(dead_code, reason = "this build has no shared server"))]
 pub(crate) struct SharedUsage {
-    pub(crate) needs_store: bool,
+    pub(crate) needs_locks: bool,
     pub(crate) only_reads: bool,
     pub(crate) must_exist: bool,
 }
@@ -116,6 +116,12 @@ pub(crate) struct GlobalArgs {
     /// The command's `--store` or else REDFENCE_STORE, as written; with `--shared`, by default that server's store.
     #[arg(skip)]
     pub(crate) store_url: Option<String>,
+    /// With `--shared`, why there is no store.
+    #[arg(skip)]
+    pub(crate) store_refusal: Option<String>,
+    /// With `--shared`, why its locks must not be used.
+    #[arg(skip)]
+    pub(crate) lock_refusal: Option<&'static str>,
     /// With `--shared`, the server that has that store open.
     #[arg(skip)]
     pub(crate) store_server: Option<StoreServer>,

@@ -16,7 +16,7 @@ mod args;
 mod clock;
 mod commands;
 mod config;
-#[cfg(feature = "serve")]
+#[cfg(any(feature = "serve", feature = "mcp"))]
 mod deferred_store;
 mod doctor;
 #[cfg(unix)]

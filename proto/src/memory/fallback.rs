@@ -5,8 +5,8 @@
 //! [`MAX_LOCK_WAIT`]. It holds all of them for one attempt and at most a priority's
 //! [limit](super::priority::limit), or else none.
 //!
-//! The queues are passed one after another. If their waits add up to more than the limit, the update misses
-//! the locks every time, and delays the locked updates of its first keys by up to that long. If it misses or
+//! The queues are first passed one after another, so their waits add up. After a miss, it joins all at once, which
+//! can get it a lock that the holder of an earlier one needs. So it [alternates](Fallback::after_misses). If it misses or
 //! loses a lock, or the store refuses its lease, it releases all, and goes on without them until it starves
 //! again.
 //!
@@ -21,7 +21,7 @@ use crate::primitives::several::order;
 /// How long one wait for the priorities lasts.
 pub const MAX_PRIORITY_WAIT: Duration = Duration::from_secs(5);
 
-/// The longest wait for all locks together. It ends a cycle with a lock that the caller holds.
+/// The longest first wait for all locks together. It ends a cycle with a lock that the caller holds.
 pub const MAX_LOCK_WAIT: Duration = Duration::from_secs(30);
 
 const MAX_REFUSED_RUNS: u8 = 2;
@@ -41,6 +41,15 @@ pub struct Fallback {
     /// Whether it [waits](super::priority::delays_lock) for a key's priority before it asks for that lock. A write
     /// under a lease overtakes a priority, so a series of quick updates would otherwise starve a slow one.
     pub yields: bool,
+}
+
+impl Fallback {
+    /// The time for the locks of an update that has missed them this often, and whether it queues for all at once.
+    /// That time doubles after each pair of misses, so it ends up longer than any wait that has a bound.
+    pub fn after_misses(self, misses: u32, wait_left: Duration) -> (Duration, bool) {
+        let wait = self.wait.saturating_mul(2_u32.saturating_pow(misses / 2));
+        (wait.min(wait_left), misses % 2 == 1)
+    }
 }
 
 impl Starvation {
@@ -102,6 +111,14 @@ mod tests {
             let fallback = starvation.fallback(None, Duration::MAX);
             assert_eq!(fallback, Some(Fallback { wait: MAX_LOCK_WAIT, yields: false }));
         }
+    }
+
+    #[test]
+    fn the_ways_to_queue_alternate_and_their_time_doubles() {
+        let fallback = Fallback { wait: MAX_LOCK_WAIT, yields: false };
+        let tries = [0, 1, 2, 3, 4].map(|misses| fallback.after_misses(misses, Duration::from_secs(100)));
+        let expected = [(30, false), (30, true), (60, false), (60, true), (100, false)];
+        assert_eq!(tries.map(|(wait, at_once)| (wait.as_secs(), at_once)), expected);
     }
 
     #[test]

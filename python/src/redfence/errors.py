@@ -124,7 +124,7 @@ class Settled(RedfenceError):
 
 
 class AboveReservation(RedfenceError):
-    """More was spent than was reserved. Only what was reserved is counted."""
+    """More was spent than was reserved, and with `in_full=False` only the reservation is counted."""
 
 
 class StaleClaim(RedfenceError):

@@ -86,9 +86,9 @@ class Server:
         """Starts it with these Redis nodes and this store; see `redfence serve --help`.
 
         Without nodes it starts three of its own, and nobody else shares its locks. It listens on a socket that only
-        this user can open, unless `listen` names another address. On Windows, that is a loopback port. On systems
-        other than Linux, the `url` of a port contains a token. The defaults come from the environment unless `use_environment` is false,
-        as for `redfence.local`.
+        this user can open, unless `listen` names another address. On Windows, that is a loopback port. The `url` of a
+        port contains a token. The defaults come from the environment unless `use_environment` is false, as for
+        `redfence.local`.
         """
         settings = Settings.of(nodes, store, restart_after_total_loss, use_environment)
         settings = replace(settings, store=settings.store or "in-process")
@@ -98,8 +98,8 @@ class Server:
         private = "127.0.0.1:0" if sys.platform == "win32" else f"unix:{self._folder}/socket"
         command = [program, "serve", "--stop-with-stdin", "--listen", listen or private]
         command += settings.arguments() + ([] if settings.has_locks else ["--embedded", "3"])
-        # Only Linux tells the server which user has connected to a port.
-        needs_token = sys.platform != "linux" and not (listen or private).startswith("unix:")
+        # Not every system tells the server which user has connected to a port.
+        needs_token = not (listen or private).startswith("unix:")
         token = secrets.token_hex(16) if needs_token else None
         if token:
             command += _admitting_only(token, Path(self._folder, "tokens.json"))

@@ -13,6 +13,7 @@ pub(super) mod limits;
 pub(super) mod operation;
 pub(super) mod removed_scan;
 pub(super) mod search;
+pub(super) mod snapshot;
 pub(super) mod validation;
 
 use std::cmp::Reverse;
@@ -250,6 +251,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// [`StoreError`].
     async fn is_read_only(&self) -> Result<bool, StoreError> {
         Ok(false)
+    }
+
+    /// For an export. `None` if the store has no snapshots.
+    #[doc(hidden)]
+    async fn snapshot(&self) -> Result<Option<Box<dyn snapshot::StoreSnapshot>>, StoreError> {
+        Ok(None)
     }
 
     /// One step of a search for the keys below `prefix` that have no value, but still a version or marks.

@@ -321,7 +321,7 @@ impl<'a> UpdateDriver<'a> {
     }
 
     async fn lock(&mut self, locks: &DistributedLock, lock_name: &str) -> Result<LockGuard, UpdateError> {
-        let lock = || locks.lock(lock_name);
+        let lock = || locks.lock(lock_name).for_work();
         // A priority is rare, so the check shares the round trip of the first attempt.
         let (mut attempt, holder) = join(lock().try_acquire(), self.priority_holder()).await;
         if let Some(holder) = holder? {

@@ -16,6 +16,7 @@ pub(crate) use args::McpArgs;
 pub(crate) use args::Tools;
 
 use crate::absent_store::AbsentStore;
+use crate::deferred_store::DeferredStore;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -48,16 +49,15 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
             }
             store
         }
-        None => Arc::new(AbsentStore),
+        None => Arc::new(AbsentStore::new(global)),
     };
-    crate::store::warn_of_imports(&*store).await;
     let health = redfence::health::HealthCheck::new(locks.clone()).with_store(&store);
     probes::start(health, State::Running);
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };
     let mut tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();
     tools.extend(has_file_tools.then_some(redfence_server::mcp::Tools::Files));
     let embedder = args.embeddings.shared_embedder(global, &*store).await?;
-    let options = StdioOptions { project, history: args.history.period };
+    let options = StdioOptions { project, lock_refusal: global.lock_refusal, history: args.history.period };
     match serve_stdio_for(options, locks, store, terms, &tools, embedder, signals::stop().map(drop)).await {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
@@ -74,9 +74,11 @@ async fn open_store(
     has_private_locks: bool,
 ) -> Result<Arc<dyn Store>, Failure> {
     let redis_prefix = crate::store::redis_prefix(global, crate::store::REDIS_PREFIX)?;
-    let opened = crate::store::open(global.store_server.as_ref(), url, &redis_prefix, options).await;
-    let store = opened
+    let store = DeferredStore::new(global.store_server.clone(), url.clone(), redis_prefix, options.clone());
+    let opened = store.open().await;
+    opened
         .map_err(|error| Failure::new(Exit::Configuration, error).next(crate::store::advice(global, url)))?;
+    store.report_imports().await;
     if *url == StoreUrl::InProcess {
         note!("the shared memory is in this process only and is lost on exit; --store persists it");
     } else if has_private_locks {
@@ -85,7 +87,7 @@ async fn open_store(
              lock; use --shared NAME or --nodes instead of embedded nodes"
         );
     }
-    Ok(store)
+    Ok(store.for_clients())
 }
 
 fn project(args: &McpArgs) -> Result<Option<Project>, Failure> {

@@ -86,7 +86,7 @@ pub(super) enum Action {
         /// The file to write, or - for stdout.
         #[arg(default_value = "-")]
         file: PathBuf,
-        /// Export a store that is in use. The dump can then have one half of a change of several keys.
+        /// Export a Redis store that is in use. The dump can then have one half of a change of several keys.
         #[arg(long)]
         allow_changes: bool,
     },

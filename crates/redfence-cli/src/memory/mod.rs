@@ -51,6 +51,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
     if let Action::ForgetRemoved { removed_for } = action {
         maintenance::check_forget_removed(&prefix, removed_for)?;
     }
+    if let Some(refusal) = &global.store_refusal {
+        return Err(Failure::new(Exit::Configuration, refusal.clone()));
+    }
     let redis_prefix = store::redis_prefix(global, &redis_prefix)?;
     let (url, mut options) = match url.or_else(|| global.store_url.clone()) {
         Some(url) => {
@@ -64,10 +67,10 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
     if let (StoreUrl::Sqlite(database), Action::Export { file, .. }) = (&url, &action) {
         files::check_distinct(database, file)?;
     }
-    let server = global
-        .store_server
-        .clone()
-        .map(|server| StoreServer { timeout: timeout.unwrap_or(SERVER_TIMEOUT), ..server });
+    // The socket of a shared server has no snapshots.
+    let needs_snapshot = matches!(action, Action::Export { .. }) && !matches!(url, StoreUrl::Redis(_));
+    let server = if needs_snapshot { None } else { global.store_server.clone() };
+    let server = server.map(|server| StoreServer { timeout: timeout.unwrap_or(SERVER_TIMEOUT), ..server });
     let opened = output::with_wait_notice(
         "opening the store",
         open(server.as_ref(), &url, &redis_prefix, &options, &action),

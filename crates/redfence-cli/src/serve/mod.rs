@@ -77,7 +77,12 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
         .map(|(url, options)| DeferredStore::new(global.store_server.clone(), url, redis_prefix, options));
     let served: Arc<dyn Store> = match &store {
         Some(store) => Arc::<DeferredStore>::clone(store),
-        None => Arc::new(AbsentStore),
+        None => Arc::new(AbsentStore::new(global)),
+    };
+    // Commands and the health check use `served` itself, so that they can finish and report an import.
+    let for_clients: Arc<dyn Store> = match &store {
+        Some(store) => store.for_clients(),
+        None => Arc::clone(&served),
     };
     let is_in_process = store.as_ref().is_some_and(|store| *store.url() == StoreUrl::InProcess);
     if is_in_process {
@@ -160,7 +165,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
         probes::set(State::NotReady);
         manager.stopping();
     };
-    server.run(locks, served, clock, options, shutdown).await;
+    server.run(locks, for_clients, clock, options, shutdown).await;
     outcome
 }
 
@@ -174,7 +179,7 @@ async fn open_store(
         // Only now is it known whether PostgreSQL has pgvector.
         Ok(()) => {
             embeddings.embedder(&**store)?;
-            crate::store::warn_of_imports(&**store).await;
+            store.report_imports().await;
         }
         Err(error) if error.is_retryable() && outlasts_outage => {
             note!("serving only locks until the store is available: {}", error.with_causes());

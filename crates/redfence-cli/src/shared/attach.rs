@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use clap::Args;
+use redfence::memory::{RESERVED, StoreError, StoreOptions, StoreUrl};
 use rustix::io::Errno;
 use serde::Serialize;
 use tokio::process::Command;
@@ -27,6 +28,9 @@ pub(crate) struct AttachArgs {
     /// Only wait until an older server can be replaced, and replace it.
     #[arg(long, requires = "held")]
     pub(crate) upgrade: bool,
+    /// The name comes from REDFENCE_SHARED. Refuse it if the name default has data.
+    #[arg(long)]
+    replaces_default: bool,
 }
 
 /// The caller opens `clients` for writing and takes a shared flock on `guard`. Until it sends a line or
@@ -54,6 +58,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: AttachArgs) -> Result<Exit, F
     if args.upgrade {
         return Ok(replace_when_due(global, paths, args.held.as_deref()).await.map(|()| Exit::Ok)?);
     }
+    if args.replaces_default && would_hide_default(&paths, &settings).await {
+        return Err(Error::HidesDefault(paths.name).into());
+    }
     let warnings = paths.warnings(&settings);
     let handle = ServerHandle::take(paths, settings, args.held.as_deref()).await?;
     let server = launch::ensure_running(&handle).await?;
@@ -79,6 +86,22 @@ pub(crate) async fn run(global: &GlobalArgs, args: AttachArgs) -> Result<Exit, F
     output::line(serde_json::to_string(&report).map_err(|error| handle.paths.file_error(error))?);
     let _ = std::io::stdin().lock().read_line(&mut String::new());
     Ok(Exit::Ok)
+}
+
+/// Whether the name `default` has values or tasks that a client of `paths` would not see. In doubt, it has.
+async fn would_hide_default(paths: &ServerPaths, settings: &Settings) -> bool {
+    let Ok(default) = ServerPaths::find("default", settings, false) else { return false };
+    let file = default.file(files::STORE);
+    if default.directory == paths.directory || !settings.has_default_store() || !file.exists() {
+        return false;
+    }
+    let is_empty = async {
+        let store = StoreUrl::Sqlite(file).open_with("", &StoreOptions::default().existing_only()).await?;
+        let values = store.keys("", None, 1).await?;
+        let tasks = store.keys(&format!("{RESERVED}tasks/"), None, 1).await?;
+        Ok::<_, StoreError>(values.is_empty() && tasks.is_empty())
+    };
+    !is_empty.await.unwrap_or(false)
 }
 
 fn warnings_about_settings(log: &str) -> String {

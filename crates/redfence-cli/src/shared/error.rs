@@ -14,6 +14,8 @@ pub(super) enum Error {
     Files(PathBuf, io::Error),
     Deleted(PathBuf),
     OtherSettings(PathBuf),
+    /// The value of REDFENCE_SHARED.
+    HidesDefault(String),
     /// The directory, and the version that its server announces.
     TooOld(PathBuf, Option<String>),
     /// The directory, how the server has ended, and the end of its log.
@@ -65,6 +67,12 @@ impl fmt::Display for Error {
                  same settings (REDFENCE_NODES, REDFENCE_STORE, REDFENCE_NAMESPACE), or use another name, which has \
                  separate locks and memory",
                 directory.display()
+            ),
+            Self::HidesDefault(name) => write!(
+                f,
+                "REDFENCE_SHARED selects {name}, but the name default has data; call shared({}{name:?}) for the locks and \
+                 memory of the commands, or shared(\"default\") for that data",
+                if name.contains('/') { "directory=" } else { "" }
             ),
             Self::TooOld(directory, version) => write!(
                 f,

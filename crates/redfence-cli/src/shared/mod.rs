@@ -52,7 +52,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Points `global` at the locks and memory of `name`. The server runs until this process ends, or longer.
 pub(crate) async fn enter(global: &mut GlobalArgs, name: &str, usage: SharedUsage) -> Result<(), Failure> {
-    let mut settings = Settings::of(global);
+    let settings = Settings::of(global);
     let is_new = !settings.has_external_locks() && ServerPaths::find(name, &settings, false).is_err();
     if is_new && usage.must_exist {
         return Err(Failure::new(Exit::Command(2), "the shared directory does not exist")
@@ -65,7 +65,16 @@ pub(crate) async fn enter(global: &mut GlobalArgs, name: &str, usage: SharedUsag
     for warning in paths.warnings(&settings).into_iter().chain(settings.warnings()) {
         note!("warning: {warning}");
     }
-    global.store_url = Some(settings.store_in(&paths.directory));
+    global.lock_refusal = settings.lock_refusal();
+    global.store_refusal = settings.store_refusal(&paths.directory);
+    if usage.needs_locks
+        && let Some(refusal) = global.lock_refusal
+    {
+        return Err(Failure::new(Exit::Configuration, refusal));
+    }
+    if global.store_refusal.is_none() {
+        global.store_url = Some(settings.store_in(&paths.directory));
+    }
     for key in ["nodes", "backend"] {
         if global.from_file.remove(key).is_some() {
             *(if key == "nodes" { &mut global.nodes } else { &mut global.backend }) = None;
@@ -74,15 +83,6 @@ pub(crate) async fn enter(global: &mut GlobalArgs, name: &str, usage: SharedUsag
     if settings.has_external_locks() {
         let nodes = global.nodes.as_deref().map(Nodes::parse);
         global.allow_weak_quorum |= matches!(nodes, Some(Ok(Nodes::Urls(urls))) if urls.len() == 1);
-        if usage.needs_store && !settings.is_stateless() {
-            settings.flags = Settings::of(global).flags;
-            // The server does not get this command's other options for the nodes, and may fail without them.
-            match start(global, paths, settings).await {
-                Ok((handle, _)) => drop(tokio::spawn(keep_running(handle))),
-                Err(error @ Error::TooOld(..)) => return Err(error.into()),
-                Err(error) => note!("warning: opening the store in this process: {error}"),
-            }
-        }
         return Ok(());
     }
     let (handle, server) = start(global, paths, settings).await?;

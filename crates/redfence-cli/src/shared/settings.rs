@@ -9,12 +9,16 @@ use unicode_general_category::{GeneralCategory, get_general_category};
 use super::files;
 use crate::global::GlobalArgs;
 
+const LOCAL_NODES: &str = "local";
+
 /// An empty string is an absent setting. The URLs can contain passwords, so they stay out of command lines.
 pub(super) struct Settings {
     nodes: String,
     backend: String,
     store: String,
     namespace: String,
+    /// Whether the user has chosen the server's own locks, with the nodes [`LOCAL_NODES`].
+    has_local_locks: bool,
     /// Flags that are passed to the server, but are not part of its identity.
     pub(super) flags: Vec<&'static str>,
     /// The prefix and the namespace, including those of the configuration file. A server that `redfence attach`
@@ -40,8 +44,11 @@ impl Settings {
             (global.restart_after_total_loss, "--restart-after-total-loss"),
             (global.no_upgrade_nodes, "--no-upgrade-nodes"),
         ];
+        let nodes = given("nodes", global.nodes.as_ref());
+        let has_local_locks = nodes.trim() == LOCAL_NODES;
         Self {
-            nodes: given("nodes", global.nodes.as_ref()),
+            nodes: if has_local_locks { String::new() } else { nodes },
+            has_local_locks,
             backend,
             store,
             namespace: given("namespace", Some(&global.namespace)),
@@ -58,6 +65,10 @@ impl Settings {
     /// Whether the directory holds neither locks nor memory.
     pub(super) fn is_stateless(&self) -> bool {
         self.has_external_locks() && !self.store.is_empty()
+    }
+
+    pub(super) fn has_default_store(&self) -> bool {
+        self.store.is_empty()
     }
 
     /// Whether the memory would end with the server.
@@ -107,21 +118,37 @@ impl Settings {
         digest(format!("({})", parts.join(", ")).as_bytes())
     }
 
-    /// Warns of settings that share less than the user may expect. Python has its own wording for these.
+    /// Why memory calls are refused: other machines may have the same locks, but would have another store.
+    pub(super) fn store_refusal(&self, directory: &Path) -> Option<String> {
+        if !self.has_external_locks() || !self.store.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the locks are shared between machines, but each machine would have its own memory; pass a store that all can \
+             reach as --store or REDFENCE_STORE, or {} for this machine's. A new store is empty, so stop the writers, and \
+             move any data with redfence memory export and import",
+            self.store_in(directory)
+        ))
+    }
+
+    /// Why locks are refused: other machines may have the same store, but would have other locks.
+    pub(super) fn lock_refusal(&self) -> Option<&'static str> {
+        let has_local_store =
+            self.store.is_empty() || self.has_transient_store() || self.store.starts_with("sqlite:");
+        if has_local_store || self.has_external_locks() || self.has_local_locks {
+            return None;
+        }
+        Some(
+            "the memory is shared between machines, but each machine would have its own locks; stop all clients, and pass \
+             shared ones as --nodes or REDFENCE_NODES, or --nodes local if all clients are on this machine",
+        )
+    }
+
+    /// Warns of settings that have no effect.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        let is_local =
-            self.store.is_empty() || self.store == "in-process" || self.store.starts_with("sqlite:");
         if self.is_stateless() {
             warnings.push("--shared has no effect, because both the nodes and the store are set");
-        } else if self.has_external_locks() {
-            warnings.push(
-                "the locks are on the given nodes, but the memory is private to this machine; set REDFENCE_STORE. \
-                 A new store is empty, so stop the writers, and move the data with redfence memory export and import",
-            );
-        } else if !is_local {
-            warnings
-                .push("the memory is shared, but the locks are private to this machine; stop all clients, and set REDFENCE_NODES for each");
         }
         if std::env::var_os("REDFENCE_URL").is_some_and(|url| !url.is_empty()) {
             warnings.push("--shared ignores REDFENCE_URL, whose server Python's shared() uses instead");
@@ -193,7 +220,16 @@ mod tests {
     fn trust_in_the_settings_is_no_part_of_the_identity() {
         let identity = |nodes: &str, store: &str| {
             let [nodes, store, backend, namespace] = [nodes, store, "", ""].map(str::to_owned);
-            Settings { nodes, backend, store, namespace, flags: Vec::new(), lock_names: None }.identity()
+            Settings {
+                nodes,
+                backend,
+                store,
+                namespace,
+                has_local_locks: false,
+                flags: Vec::new(),
+                lock_names: None,
+            }
+            .identity()
         };
         let trusting =
             identity("redis://a?trust_settings=yes,redis://b", "redis://c?trust_settings=yes&wait=1");
@@ -219,6 +255,7 @@ mod tests {
                 backend: String::new(),
                 store,
                 namespace,
+                has_local_locks: false,
                 flags: Vec::new(),
                 lock_names: None,
             };

@@ -94,7 +94,7 @@ fn memory_reads_the_store_from_the_environment() {
 
 #[cfg(feature = "mcp")]
 #[test]
-fn mcp_warns_when_only_half_is_shared() {
+fn mcp_warns_of_embedded_nodes_beside_a_shared_store() {
     let (home, node) = (TempDir::new().unwrap(), Servers::start(1));
     let (file, url) = (home.path().join("memory"), node.urls());
     let store = format!("sqlite:{}", file.display());
@@ -106,10 +106,6 @@ fn mcp_warns_when_only_half_is_shared() {
     assert!(file.exists());
     let nodes = ["--nodes", &url, "--allow-weak-quorum"];
     assert!(!run(&[("REDFENCE_STORE", &store)], &nodes).stderr.contains("private"));
-    run(&[("REDFENCE_NODES", &url)], &["--shared=app"])
-        .expect_stderr("the memory is private to this machine");
-    run(&[("REDFENCE_STORE", &url)], &["--shared=app"])
-        .expect_stderr("the locks are private to this machine");
     run(&[], &[]).expect(78).expect_stderr("--shared NAME");
 }
 

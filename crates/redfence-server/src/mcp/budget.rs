@@ -1,6 +1,6 @@
 //! Tools for budgets: with `--tools budget`.
 
-use redfence::memory::recipes::{BudgetError, Reservation};
+use redfence::memory::recipes::{Adjustment, BudgetError, Reservation};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
@@ -47,10 +47,8 @@ struct Settle {
     amount: u64,
     /// The amount actually spent. 0 refunds the whole reservation.
     spent: u64,
-    /// Set this if `spent` exceeds `amount`, to record all of it. Otherwise only `amount` is recorded, and the
-    /// call reports an error.
-    #[serde(default)]
-    in_full: bool,
+    /// Omit it. With false, at most `amount` is recorded.
+    in_full: Option<bool>,
     /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
     /// Repeating the call with it in this session returns the first result.
     idempotency_key: Option<String>,
@@ -103,11 +101,12 @@ impl Session {
             let key = self.scoped_key(settle.idempotency_key.as_deref())?;
             let budget =
                 self.service.budget_for_call(&self.client, Right::Spend, &settle.budget, key.as_deref())?;
-            let settled = match settle.in_full {
-                true => budget.settle_in_full(&reservation, settle.spent).await,
-                false => budget.settle(&reservation, settle.spent).await,
+            let adjustment = if settle.in_full == Some(false) {
+                Adjustment::SettleAtMostReserved
+            } else {
+                Adjustment::Settle
             };
-            settled.map_err(budget_refusal)
+            budget.adjust(adjustment(reservation, settle.spent)).await.map(drop).map_err(budget_refusal)
         };
         self.respond(settled.await.map(|()| json!({ "settled": true })))
     }
@@ -133,9 +132,7 @@ fn budget_refusal(error: BudgetError) -> Refusal {
         }
         BudgetError::AboveReservation { actual, reserved } => {
             let hint = format!(
-                "The reservation is now settled, but only {reserved} of {actual} was recorded. To record the rest, \
-                 call budget_reserve with amount 0, then settle that reservation with spent {} and in_full true.",
-                actual - reserved
+                "The reservation is settled. With in_full false, only {reserved} of {actual} was recorded."
             );
             Refusal::new("rejected", hint)
         }

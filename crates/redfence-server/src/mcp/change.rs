@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::arguments::rejected;
 use super::result::Refusal;
-use super::text::{container, encode_value, is_json, unescaped};
+use super::text::{container, encode_value, has_nan, is_json, unescaped};
 
 const JSON_ESCAPES: &str = "Within a JSON list or object, write quotes and line breaks with JSON's escapes.";
 
@@ -51,6 +51,11 @@ impl Change<'_> {
         let Ok(text) = str::from_utf8(value) else { return Err("The value is binary.".to_owned()) };
         let shown = unescaped(text);
         if !is_json(&shown) {
+            if has_nan(&shown) {
+                return Err("The value is a list or an object with NaN or Infinity, which an edit could break. Read it, \
+                            and replace it with memory_update."
+                    .to_owned());
+            }
             let edited = self.apply_to_text(&shown)?;
             // A first line that looks like JSON must still be a text for the next edit.
             let needs_quotes = shown.is_empty() && is_json(&edited);

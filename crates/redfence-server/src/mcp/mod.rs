@@ -102,7 +102,7 @@ pub async fn serve_stdio(
     embedder: Option<crate::Embedder>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let options = StdioOptions { project: None, history: History::DEFAULT_PERIOD };
+    let options = StdioOptions { project: None, lock_refusal: None, history: History::DEFAULT_PERIOD };
     serve_stdio_for(options, locks, store, terms, tools, embedder, shutdown).await
 }
 
@@ -111,6 +111,8 @@ pub async fn serve_stdio(
 pub struct StdioOptions {
     /// With it, lock names are paths, and all spellings of one file get the same name.
     pub project: Option<Project>,
+    /// If set, the lock tools fail with this message.
+    pub lock_refusal: Option<&'static str>,
     /// How long erased text is kept.
     pub history: Duration,
 }
@@ -130,6 +132,7 @@ pub async fn serve_stdio_for(
         Service::new(locks, store, Arc::new(SystemClock::default()), usize::MAX).with_embedder(embedder);
     let service = Arc::new(service.with_history(options.history));
     let mut session = Session::new(Arc::clone(&service), Client::anonymous(), terms, tools);
+    session.lock_refusal = options.lock_refusal;
     session.project = options.project.map(Arc::new);
     #[cfg(unix)]
     if tools.contains(&Tools::Files) {

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::proofs::Text;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
-use super::text::{container, is_json, json_error};
+use super::text::{container, has_nan, is_json, json_error, without_nan};
 use crate::service::client::Right;
 use crate::service::keys::checked_client_key;
 
@@ -82,10 +82,13 @@ fn fit(old: &[u8], new: &str) -> Result<Option<Vec<u8>>, String> {
     let Ok(old) = str::from_utf8(old) else {
         return Err("is binary, and only a program can replace it. Use another key.".to_owned());
     };
-    if !is_json(old) {
+    let error = if is_json(old) {
+        json_error(new)
+    } else if has_nan(old) {
+        json_error(&without_nan(new))
+    } else {
         return Ok(None);
-    }
-    let error = json_error(new);
+    };
     let Some(kind) = container(old) else {
         return Ok(error.map(|_| json!(new).to_string().into_bytes()));
     };

@@ -54,6 +54,7 @@ pub(crate) struct Session {
     pub(super) total_hold: Duration,
     /// If set, lock names are paths relative to this directory.
     pub(super) project: Option<Arc<Project>>,
+    pub(super) lock_refusal: Option<&'static str>,
     pub(super) holdings: Arc<Holdings>,
     /// The lock of that call's `lock_id`, if another session has acquired it.
     pub(super) borrowed: Option<Arc<BorrowedLock>>,
@@ -78,6 +79,7 @@ impl Session {
             caller: Caller::default(),
             total_hold: TOTAL_HOLD.max(terms.max_hold),
             project: None,
+            lock_refusal: None,
             holdings: Arc::default(),
             borrowed: None,
             on_first_call: None,
@@ -211,6 +213,12 @@ impl ServerHandler for Session {
                 return Ok(session.respond(Err(refusal)).into());
             }
             mismatch = arguments::mismatch(&route.attr, given);
+        }
+        if let Some(reason) = self.lock_refusal
+            && request.name.starts_with("lock_")
+        {
+            let hint = format!("Locks are not available. Tell your operator: {reason}.");
+            return Ok(session.respond(Err(Refusal::new("rejected", hint))).into());
         }
         if let Err(refusal) = session.borrow_lock().await {
             return Ok(session.respond(Err(refusal)).into());

@@ -28,6 +28,16 @@ pub(super) fn container(document: &str) -> Option<&'static str> {
     }
 }
 
+/// Whether this is a list or an object that Python reads, although its NaN or infinity is not JSON.
+pub(super) fn has_nan(text: &str) -> bool {
+    container(text).is_some() && !is_json(text) && is_json(&without_nan(text))
+}
+
+/// Only for checking the syntax, since it changes strings too.
+pub(super) fn without_nan(text: &str) -> String {
+    text.replace("NaN", "0").replace("Infinity", "0")
+}
+
 /// With `json`, text that is not JSON becomes a JSON string.
 pub(super) fn encode_value(text: &str, json: bool) -> String {
     if json && !is_json(text) { json!(text).to_string() } else { text.to_owned() }

@@ -22,7 +22,21 @@ pub(super) fn can_be_named(address: IpAddr) -> bool {
         let client = TcpStream::connect(listener.local_addr()?)?;
         is_own(client.local_addr()?, listener.local_addr()?)
     };
-    try_own_connection().unwrap_or(false)
+    !is_unmapped_user() && try_own_connection().unwrap_or(false)
+}
+
+/// Whether this process has the number under which a user namespace shows all users that it does not map.
+#[cfg(target_os = "linux")]
+fn is_unmapped_user() -> bool {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let overflow_user = read("/proc/sys/kernel/overflowuid").trim().parse().unwrap_or(65534);
+    let maps_all_users = read("/proc/self/uid_map").split_whitespace().eq(["0", "0", "4294967295"]);
+    rustix::process::geteuid().as_raw() == overflow_user && !maps_all_users
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_unmapped_user() -> bool {
+    false
 }
 
 /// The owner of the client's socket. `None` unless that is established, because a closed one reports root.

@@ -44,8 +44,8 @@ local reply = {record.vote, record.claim, record.high, record.cluster, record.no
 if step == 'history' then
   reply[15], reply[16] = record.lineage, life and record.process == string.match(life, '^%w+') and 1 or 0
   local memory = life and redis.pcall('INFO', 'memory')
-  if type(memory) == 'string' and string.find(memory, '%smaxmemory:[1-9]') then
-    reply[14] = events .. string.match(memory, '%smaxmemory:%d+') .. (string.match(memory, '%smaxmemory_policy:%S+') or '')
+  if type(memory) == 'string' and not string.find(memory, '%smaxmemory:0') then
+    reply[14] = events .. (string.match(memory, '%smaxmemory:%d+') or '') .. (string.match(memory, '%smaxmemory_policy:%S+') or '')
   end
 end
 return reply

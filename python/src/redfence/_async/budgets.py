@@ -97,15 +97,14 @@ class AsyncReservation:
         self.settled = False
         self._in_doubt = False
         # What the end of the block charges, and whether in full.
-        self._stated = (self.amount, False)
+        self._stated = (self.amount, True)
         self._spender = this_process()
 
-    async def settle(self, spent: int, *, in_full: bool = False, idempotency_key: str | None = None) -> Account:
+    async def settle(self, spent: int, *, in_full: bool = True, idempotency_key: str | None = None) -> Account:
         """Says what it did cost. The rest is available again.
 
-        If `spent` exceeds the reservation, only that is counted and `AboveReservation` is raised. With `in_full`, all
-        of it is counted, even beyond the limit. To record a cost whose reservation is already settled, reserve 0 and
-        settle the difference in full.
+        All of `spent` is counted, even beyond the reservation and the limit. With `in_full=False`, at most the
+        reservation is, and more raises `AboveReservation`.
 
         A cancelled settlement is finished in the background. Closing the client, or exiting, waits for that.
         """

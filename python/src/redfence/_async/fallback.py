@@ -22,11 +22,15 @@ from .key_locks import AsyncPriorityWait, AsyncReservationWait, Priority, update
 from .leases import AsyncLease
 from .turn import AsyncTurn
 from .values import AsyncValues
+from .waiting import together
 
-# The longest wait for all locks together, in seconds. It ends a cycle with a lock that the caller holds.
+# The longest first wait for all locks together, in seconds. It ends a cycle with a lock that the caller holds.
 MAX_LOCK_WAIT = 30.0
 
 MAX_REFUSED_RUNS = 2
+
+# Each of these waits takes a connection, and in the blocking client a thread.
+MAX_WAITS_AT_ONCE = 64
 
 log = logging.getLogger("redfence")
 
@@ -42,6 +46,7 @@ class AsyncFallback:
         self._priorities = AsyncPriorityWait()
         self._reservations = AsyncReservationWait(values, keys)
         self._earlier_runs = 0
+        self._misses = 0
         self._has_warned = False
         self._group: LeaseGroup[AsyncLease] | None = None
         self.turn: AsyncTurn | None = None
@@ -70,6 +75,7 @@ class AsyncFallback:
             with self._patience.waiting():
                 await self._acquire_all(self._group, names, yields, leases)
         except Busy as busy:
+            self._misses += 1
             await self.give_up(f"its time to wait for them is over, and {busy}")
         except RedfenceError as error:
             await self.give_up(error)
@@ -123,23 +129,31 @@ class AsyncFallback:
     async def _acquire_all(
         self, group: LeaseGroup[AsyncLease], names: dict[str, str], yields: bool, leases: Leases | None
     ) -> None:
-        wait = min(self._patience.left, MAX_LOCK_WAIT)
+        wait = min(self._patience.left, MAX_LOCK_WAIT * 2 ** (self._misses // 2))
         until = now() + wait
+        at_once = self._misses % 2 == 1
+        busy_names: list[str] = []
 
         def left() -> float:
             return max(0.0, until - now())
 
-        async def lock(name: str, priority: Priority | None) -> None:
-            # Only a holder is waited for, and not a lock service that fails.
-            try:
-                lease = await update_lock(self._client, name, 0, leases, priority).acquire(expire_if_dropped=True)
-            except Busy as busy:
-                if busy.problem.get("reason") == "priority":
-                    raise
-                lease = await update_lock(self._client, name, left(), leases).acquire(expire_if_dropped=True)
+        async def take(name: str, wait: float, priority: Priority | None = None) -> None:
+            lease = await update_lock(self._client, name, wait, leases, priority).acquire(expire_if_dropped=True)
             lease._ends_retries = False
             group.add(lease)
             self._limit.apply_to(lease)
+
+        async def lock(name: str, priority: Priority | None) -> None:
+            # Only a holder is waited for, and not a lock service that fails.
+            try:
+                await take(name, 0, priority)
+            except Busy as busy:
+                if busy.problem.get("reason") == "priority":
+                    raise
+                if at_once:
+                    busy_names.append(name)
+                else:
+                    await take(name, left())
 
         for name, key in names.items():
             if group.has_ended():
@@ -150,6 +164,9 @@ class AsyncFallback:
                 await lock(name, None)
             elif not await self._priorities.then(partial(lock, name), key, left):
                 raise Busy(f"another update still has the priority of {key!r}")
+        while busy_names:
+            await together([partial(take, name, left()) for name in busy_names[:MAX_WAITS_AT_ONCE]])
+            del busy_names[:MAX_WAITS_AT_ONCE]
 
     def _warn(self, cause: object) -> None:
         if not self._has_warned:

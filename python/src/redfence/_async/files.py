@@ -82,7 +82,10 @@ class AsyncFileUpdate:
         self._check(callers, call)
         why = f"each of {MAX_ATTEMPTS} attempts met another writer or lost the lock"
         if self._was_open:
-            why = "a process keeps it open for writing, and would lose what it writes later; close it there"
+            why = (
+                "a process keeps it open for writing, and would lose what it writes later; close it there. NFS and SMB "
+                "can report that for every file, so keep it on a local file system"
+            )
         raise Conflict(f"no result was written to {self._path}: {why}")
 
     async def _attempt(

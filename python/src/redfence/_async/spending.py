@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 from ..errors import RedfenceError, Rejected, Settled
@@ -16,7 +18,7 @@ class AsyncReservationLike(Protocol):
     amount: int
     settled: bool
 
-    async def settle(self, spent: int, *, in_full: bool = False) -> object: ...
+    async def settle(self, spent: int) -> object: ...
 
 
 class AsyncBudgetLike(Protocol):
@@ -39,10 +41,24 @@ class AsyncSpending:
         """Until then, nothing can have been spent."""
         self.has_unknown_cost = False
         """A call has hung, or its cost was refused, so at least the reservation is charged."""
+        self.is_cut_short = False
+        """The function has begun, and has neither returned nor failed, so at least the reservation is charged."""
         self._budget = budget
         self._reservation = reservation
         self._stated: int | None = None
         self._charged = 0
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Surrounds the function."""
+        self.has_begun = True
+        self.is_cut_short = True
+        try:
+            yield
+        except Exception:
+            self.is_cut_short = False
+            raise
+        self.is_cut_short = False
 
     def add(self, amount: int) -> None:
         """States a cost."""
@@ -56,7 +72,7 @@ class AsyncSpending:
         """Records what is not yet charged. After a failure, the end of the claim charges the whole reservation."""
         unstated = self._reservation.amount if self.has_begun else 0
         cost = unstated if self._stated is None else self._stated
-        if self.has_unknown_cost:
+        if self.has_unknown_cost or self.is_cut_short:
             cost = max(cost, unstated)
         try:
             await self._charge(cost)
@@ -69,11 +85,11 @@ class AsyncSpending:
         if not self._reservation.settled:
             try:
                 self._charged = cost
-                await self._reservation.settle(cost, in_full=True)
+                await self._reservation.settle(cost)
             except Settled:
                 # The claim has ended, and the reservation was charged.
                 self._charged = self._reservation.amount
         if (overrun := cost - self._charged) > 0:
             self._charged = cost
             empty = await self._budget._reserve(0, 0, None, None)
-            await empty.settle(overrun, in_full=True)
+            await empty.settle(overrun)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from asyncio import sleep
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from .._http.exchange import Exchange
@@ -15,7 +15,16 @@ from .._leases.tenure import VOLUNTARY
 from .._runtime.deadline import now
 from .._runtime.threads import in_own_thread
 
-__all__ = ["AsyncBlock", "AsyncWaitable", "cancellations", "complete", "run_blocking", "sleep", "stopped_loop"]
+__all__ = [
+    "AsyncBlock",
+    "AsyncWaitable",
+    "cancellations",
+    "complete",
+    "run_blocking",
+    "sleep",
+    "stopped_loop",
+    "together",
+]
 
 run_blocking = in_own_thread
 
@@ -133,3 +142,10 @@ async def _poll(descriptor: int, writing: bool, timeout: float) -> bool:
             return True
         pause = min(2 * pause, 0.05)
     return False
+
+
+async def together(calls: Sequence[Callable[[], Awaitable[None]]]) -> None:
+    """Runs the calls at once, and raises the first error after all have ended."""
+    for result in await asyncio.gather(*[call() for call in calls], return_exceptions=True):
+        if result is not None:
+            raise result

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import warnings
 import weakref
 from pathlib import Path
 
+from .._http import refusals
 from .._runtime.deadline import now
-from .._servers.settings import Nodes, Settings, warn_of_ignored_name
+from .._servers.settings import LOCAL_NODES, Nodes, Settings, warn_of_ignored_name
 from ..errors import Rejected, SharingWarning, Unsupported
 from ..server import Server
 from .forms import AsyncClient, Client
 
 
 def shared(
-    name: str = "default",
+    name: str | None = None,
     *,
     directory: str | os.PathLike[str] | None = None,
     nodes: Nodes | None = None,
@@ -27,11 +29,13 @@ def shared(
 
     The first client starts a server, any client restarts it after a crash, and it stops after the last one. Its
     data is in `directory`, by default `~/.local/share/redfence/NAME`, which must be on a local file system.
-    `redfence --shared NAME` gives MCP agents and shell commands the same locks and memory.
+    `redfence --shared NAME` gives MCP agents and shell commands the same locks and memory. Without a name, a
+    directory and REDFENCE_URL, it uses the name or path in REDFENCE_SHARED, or else `default`.
 
     For several machines, pass `nodes` (Redis URLs, or that of another back end) and `store` (`redis://` or
     `postgres://`), or set REDFENCE_NODES or REDFENCE_BACKEND, and REDFENCE_STORE. A PostgreSQL back end is also the
-    default store. If REDFENCE_URL is set and neither `directory`, `nodes` nor `store` is passed, that server is
+    default store. With only one of the two, the calls that need the other raise `Rejected`; `nodes="local"` selects
+    this machine's locks. If REDFENCE_URL is set and neither `directory`, `nodes` nor `store` is passed, that server is
     used. In both cases `name` separates neither keys nor locks, so passing one emits `SharingWarning`. On Redis,
     a REDFENCE_NAMESPACE that contains the name, such as `NAME:`, separates them and ends the warning.
     """
@@ -39,7 +43,7 @@ def shared(
 
 
 def shared_async(
-    name: str = "default",
+    name: str | None = None,
     *,
     directory: str | os.PathLike[str] | None = None,
     nodes: Nodes | None = None,
@@ -63,10 +67,11 @@ def local(
     `use_environment=False` only the arguments count: the server reads no `REDFENCE_` variable and no configuration
     file. `restart_after_total_loss` passes `--restart-after-total-loss` to the server; see `redfence --help`.
 
-    Forked children can use the client for as long as the process that created it keeps it open. The server listens on
+    Forked children can use the client for as long as the process that created it keeps it open. In a pool's process
+    that imports the main module again, the calls of a private client raise `Rejected`. The server listens on
     a Unix socket of this user, or on Windows on a loopback port with a random token.
     """
-    return Client(server=_private(nodes, store, restart_after_total_loss, use_environment))
+    return _private(nodes, store, restart_after_total_loss, use_environment)
 
 
 def local_async(
@@ -77,24 +82,42 @@ def local_async(
     use_environment: bool = True,
 ) -> AsyncClient:
     """The same as `local`, for `await`."""
-    return AsyncClient(server=_private(nodes, store, restart_after_total_loss, use_environment))
+    return _private(nodes, store, restart_after_total_loss, use_environment).asynchronous
 
 
-def _private(nodes: Nodes | None, store: str | None, restart: bool, use_environment: bool) -> Server:
+def _private(nodes: Nodes | None, store: str | None, restart: bool, use_environment: bool) -> Client:
     settings = Settings.of(nodes, store, restart, use_environment)
-    settings.warn_if_half_shared("this process", ", or use redfence.shared() on one machine")
+    if not settings.has_locks and settings.store in ("", "in-process") and _is_importing_main_again():
+        # An error at this point would make the pool start new processes for ever.
+        client = Client(f"unix:{os.devnull}")
+        client.transport.endpoint.refusal = refusals.IN_POOL_PROCESS
+        return client
+    settings.warn_if_half_shared()
     if use_environment and os.environ.get("REDFENCE_URL") and not (settings.has_locks or settings.store):
         message = "local() starts a private server; to use the one in REDFENCE_URL, call redfence.shared()"
         warnings.warn(message, SharingWarning, stacklevel=3)
-    nodes = (settings.backend or settings.nodes) if nodes else None
-    return Server(nodes=nodes, store=store, restart_after_total_loss=restart, use_environment=use_environment)
+    nodes = (settings.backend or settings.nodes or LOCAL_NODES) if nodes else None
+    server = Server(nodes=nodes, store=store, restart_after_total_loss=restart, use_environment=use_environment)
+    return Client(server=server)
+
+
+def _is_importing_main_again() -> bool:
+    """True in a process that `spawn` or `forkserver` is preparing. It does not import multiprocessing."""
+    process = sys.modules.get("multiprocessing.process")
+    return process is not None and getattr(process.current_process(), "_inheriting", False)
 
 
 def _shared(
-    name: str, directory: str | os.PathLike[str] | None, nodes: Nodes | None, store: str | None, restart: bool
+    name: str | None, directory: str | os.PathLike[str] | None, nodes: Nodes | None, store: str | None, restart: bool
 ) -> Client:
+    follows_variable = name is None and directory is None and not os.environ.get("REDFENCE_URL")
+    of_variable = os.environ.get("REDFENCE_SHARED", "") if follows_variable else ""
+    if name is None:
+        name = "default"
     if not isinstance(name, str) or not re.fullmatch(r"\w[\w.-]*", name):
         raise Rejected("name must be a plain name such as my-app; pass a path as directory=, and URLs as nodes=")
+    if "/" in of_variable:
+        directory = of_variable
     if os.environ.get("REDFENCE_URL") and directory is None and nodes is None and store is None:
         if name != "default":
             warn_of_ignored_name(name, "give each its own server in REDFENCE_URL", stacklevel=4)
@@ -104,13 +127,11 @@ def _shared(
     from .._servers.shared import SharedServer
 
     settings = Settings.of(nodes, store, restart)
-    if not settings.store.startswith("sqlite:"):
-        settings.warn_if_half_shared("this machine")
     if name != "default":
         settings.warn_if_name_is_ignored(name)
-    location = str(Path(directory).expanduser().resolve()) if directory else name
+    location = str(Path(directory).expanduser().resolve()) if directory else of_variable or name
     try:
-        server = SharedServer(location, settings)
+        server = SharedServer(location, settings, replaces_default=bool(of_variable))
     except OSError as error:
         raise Rejected(f"cannot start a server for {location}: {error}") from error
     try:
@@ -127,6 +148,10 @@ def _shared(
         endpoint._path = server.start()
         endpoint.upgrade_advice = server.outdated
 
+    if settings.lacks_shared_store:
+        endpoint.refusal = refusals.without_store(server.local_store)
+    elif settings.lacks_shared_locks and not settings.store.startswith("sqlite:"):
+        endpoint.refusal = refusals.WITHOUT_LOCKS
     endpoint.start_server = start_server
     # It announces its release in its lock file.
     endpoint.needs_probe = False

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from .._runtime.fork import in_forked_child
+from .._runtime.fork import in_forked_child, mutex_against_forks
 from ..errors import Unknown
 from . import snapshot
 from .snapshot import Snapshot
@@ -22,6 +22,9 @@ TEMPORARY_NAME = re.compile(rf"{re.escape(INFIX)}([0-9a-f]{{32}})\Z")
 
 # A forked child that kept one of these descriptors would block every later update of the file.
 _open_for_writing: set[int] = set()
+
+# Held while a descriptor is open, but not listed.
+_listing = mutex_against_forks()
 
 
 def _close_inherited() -> None:
@@ -98,8 +101,9 @@ class FileAttempt:
     def _close(self) -> None:
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
-            _open_for_writing.discard(descriptor)
-            os.close(descriptor)
+            with _listing:
+                _open_for_writing.discard(descriptor)
+                os.close(descriptor)
 
     @contextmanager
     def _step(self, action: str) -> Iterator[None]:
@@ -116,8 +120,9 @@ class FileAttempt:
             raise OSError(errno.ELOOP, "its directory was replaced by a symbolic link")
         # It gets the mode of an existing file later. The umask decides that of a new one.
         mode = 0o600 if self._old else 0o666
-        self._descriptor = os.open(self._temporary(self._id), os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-        _open_for_writing.add(self._descriptor)
+        with _listing:
+            self._descriptor = os.open(self._temporary(self._id), os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+            _open_for_writing.add(self._descriptor)
 
     def _delete_others(self) -> None:
         """Tries each ID under this file's name. Only the file system knows which names are one file."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
+from .._memory.entries import refuse_erasure
 from ..errors import Rejected
 from . import json_layout, text_format
 
@@ -35,6 +36,10 @@ def encode(path: str, new: Any, old: bytes | None, format: Format) -> bytes:
         return bytes(new)
     try:
         text, old_format = text_format.decode(old or b"")
-        return old_format.encode(json_layout.rewrite(text, new) if format == "json" else new)
+        if format == "text":
+            return old_format.encode(new)
+        rewritten = json_layout.rewrite(text, new)
+        refuse_erasure(path, decode(path, old, format), rewritten.encode(errors="replace"), 'format="text"')
+        return old_format.encode(rewritten)
     except ValueError as error:
         raise Rejected(f"{path}: {error}") from None

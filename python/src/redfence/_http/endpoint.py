@@ -17,6 +17,7 @@ from .._runtime.deadline import now
 from .._runtime.fork import PerProcess
 from ..errors import Rejected, Unsupported
 from .polling import ready
+from .refusals import Refusal
 
 DEFAULT_URL = "http://127.0.0.1:7420"
 
@@ -49,6 +50,7 @@ class Endpoint:
         self.has_succeeded = False
         """Whether any request has succeeded, which shows that the URL is right."""
         self.closed = False
+        self.refusal: Refusal | None = None
         self._path = self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
         try:
             parts = urlsplit("http://localhost" if self._path else self.url)

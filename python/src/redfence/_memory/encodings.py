@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from typing import Any, Generic, TypeVar
 
 from ..errors import NotJSON
-from .entries import encoded
+from .entries import encoded, refuse_erasure
 
 T = TypeVar("T")
 
@@ -27,6 +27,9 @@ class Encoding(ABC, Generic[T]):
 
     def check_rewrite(self, key: str, content: bytes) -> None:
         """Raises if an update that changes nothing would lose a part of this content."""
+
+    def check_change(self, key: str, old: T | None, new: bytes) -> None:
+        """Raises if the result of an update's function looks like a mistake."""
 
 
 class BytesEncoding(Encoding[bytes]):
@@ -48,3 +51,6 @@ class JSONEncoding(Encoding[Any]):
 
     def dump(self, key: str, value: Any) -> bytes:
         return encoded(value)
+
+    def check_change(self, key: str, old: Any, new: bytes) -> None:
+        refuse_erasure(key, old, new)

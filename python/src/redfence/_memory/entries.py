@@ -73,13 +73,22 @@ def _warn_once(constant: str) -> None:
     )
 
 
-def refuse_erasure(key: str, old: object, new: object) -> None:
-    """Refuses the result of an update's function that has probably changed its argument and returned nothing."""
-    if new is None and isinstance(old, (list, dict)):
-        raise TypeError(
-            f"the function that updates {key!r} returned None, which would replace its {type(old).__name__} with "
-            "null; return the new value, as in `lambda items: [*items, item]`, or use write or remove"
-        )
+def refuse_erasure(subject: str, old: object, new: bytes, remedy: str = "write or remove") -> None:
+    """Refuses the JSON of a function that has probably changed its argument, and returned something else."""
+    start = new.lstrip()[:1]
+    is_null = start == b"n" and new.strip() == b"null"
+    if is_null and old is not None:
+        result = "None, which would replace the value with null"
+    elif isinstance(old, list) and start != b"[":
+        result = "no list, which would replace the whole list"
+    elif isinstance(old, dict) and start != b"{":
+        result = "no dict, which would replace the whole dict"
+    else:
+        return
+    raise TypeError(
+        f"the function that updates {subject!r} returned {result}; return the new value, as in "
+        f"`lambda items: [*items, item]`, or use {remedy}"
+    )
 
 
 def vector(numbers: Any) -> list[float]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
@@ -15,6 +16,14 @@ def in_forked_child(action: Callable[[], object]) -> None:
     """Runs `action` in the child after every fork, on systems that can fork."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=action)
+
+
+def mutex_against_forks() -> threading.RLock:
+    """A mutex that no other thread holds during a fork."""
+    mutex = threading.RLock()
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=mutex.acquire, after_in_parent=mutex.release, after_in_child=mutex.release)
+    return mutex
 
 
 in_forked_child(lambda: _ancestors.append(os.getppid()))

@@ -12,6 +12,8 @@ from ..errors import Rejected, SharingWarning
 
 Nodes = str | Iterable[str]
 
+LOCAL_NODES = "local"
+
 # A URL, which may name a driver as in SQLAlchemy, or libpq's key=value form.
 _POSTGRES = re.compile(r"(?i:postgres(ql)?(\+\w+)?:)|[a-z_]+\s*=")
 
@@ -27,6 +29,8 @@ class Settings:
     store: str
     restart_after_total_loss: bool
     use_environment: bool = True
+    has_local_locks: bool = False
+    """Whether the user has chosen the server's own locks, with the nodes `local`."""
 
     @classmethod
     def of(
@@ -51,10 +55,11 @@ class Settings:
             text = ""
         else:
             backend = ""
-        urls = tuple(url for url in re.split(r"[,\s]+", text) if url)
+        is_local = text == LOCAL_NODES
+        urls = () if is_local else tuple(url for url in re.split(r"[,\s]+", text) if url)
         database = backend if _POSTGRES.match(backend) else ""
         store = store or variable("REDFENCE_STORE") or database
-        return cls(urls, backend, store, restart_after_total_loss, use_environment)
+        return cls(urls, backend, store, restart_after_total_loss, use_environment, is_local)
 
     @property
     def namespace(self) -> str:
@@ -90,18 +95,27 @@ class Settings:
         # Without this variable, the server would read the user's configuration file.
         return {**others, "REDFENCE_CONFIG": os.devnull}
 
-    def warn_if_half_shared(self, scope: str, alternative: str = "") -> None:
-        """Warns if only the locks or only the memory reach beyond `scope`. Call it two frames below the user."""
-        if self.has_locks and not self.store and not "".join(self.nodes).startswith("embedded:"):
+    @property
+    def lacks_shared_store(self) -> bool:
+        """Whether other machines may have the same locks, but would each have a store of their own."""
+        return self.has_locks and not self.store and not "".join(self.nodes).startswith("embedded:")
+
+    @property
+    def lacks_shared_locks(self) -> bool:
+        """Whether others may have the same store, but would each have locks of their own."""
+        return not (self.has_locks or self.has_local_locks) and self.store not in ("", "in-process")
+
+    def warn_if_half_shared(self) -> None:
+        """Warns if only the locks or only the memory reach beyond this process. Call it two frames below the user."""
+        if self.lacks_shared_store:
             message = (
-                f"the locks are shared, but the memory is private to {scope}; pass store= or set REDFENCE_STORE "
-                '(store="in-process" if you use only locks). A new store is empty, so stop the writers, and move any '
-                "data with redfence memory export and import"
+                "the locks are shared, but the memory is private to this process; pass store= or set REDFENCE_STORE "
+                '(store="in-process" if you use only locks)'
             )
-        elif not self.has_locks and self.store not in ("", "in-process"):
+        elif self.lacks_shared_locks:
             message = (
-                f"the memory is shared, but the locks are private to {scope}; stop all clients, and for each "
-                f"pass nodes= or set REDFENCE_NODES{alternative}"
+                "the memory is shared, but the locks are private to this process; stop all clients, and for each "
+                "pass nodes= or set REDFENCE_NODES, or use redfence.shared() on one machine"
             )
         else:
             return

@@ -36,7 +36,8 @@ RESTART_TIMEOUT = 5.0
 class SharedServer:
     """One client's hold on the server of a name or an absolute path. Forked children inherit it."""
 
-    def __init__(self, name: str, settings: Settings) -> None:
+    def __init__(self, name: str, settings: Settings, replaces_default: bool = False) -> None:
+        """`replaces_default` refuses the name if that of `default` has data."""
         # This client can restart the server later, from another working directory.
         kind, _, file = settings.store.partition(":")
         if kind == "sqlite" and file not in ("", ":memory:"):
@@ -44,7 +45,7 @@ class SharedServer:
         self._command = [binary(), "attach", f"--shared={name}", *settings.flags()]
         self._environment = settings.environment()
         self._user = os.geteuid()
-        with ExitStack() as files, self._attach() as report:
+        with ExitStack() as files, self._attach(*["--replaces-default"] * replaces_default) as report:
             self._directory: str = report["directory"]
             # A process that has dropped root's privileges could not open this file again.
             self._announcement = _keep(files, os.path.join(self._directory, "server.lock"), os.O_RDONLY)
@@ -57,6 +58,7 @@ class SharedServer:
         self._let_go.atexit = False
         self._command += ["--held", report["hold"]]
         self.url = f"unix:{report['socket']}"
+        self.local_store = f"sqlite:{self._directory}/memory.sqlite"
         self.warnings: list[str] = report["warnings"]
         """Reasons why other processes with the same name may not share these locks."""
         self.outdated: str | None = report.get("outdated")
@@ -104,11 +106,11 @@ class SharedServer:
         )
 
     @contextmanager
-    def _attach(self) -> Iterator[dict[str, Any]]:
+    def _attach(self, *options: str) -> Iterator[dict[str, Any]]:
         """The command's report. The command keeps the server running until the block ends."""
         # Unbuffered pipes have no mutex that a fork could leave locked.
         with subprocess.Popen(
-            self._command,
+            [*self._command, *options],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

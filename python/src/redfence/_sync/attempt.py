@@ -9,6 +9,7 @@ import logging
 import sys
 from asyncio import CancelledError
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -68,9 +69,9 @@ class Attempt:
 
     def _call(self) -> Any:
         self._claim.check()
-        if self._claim._spending is not None:
-            self._claim._spending.has_begun = True
-        return self._limited(self._job.function, self._claim)
+        spending = self._claim._spending
+        with nullcontext() if spending is None else spending.running():
+            return self._limited(self._job.function, self._claim)
 
     def _update(self, change: Callable[[Any], Any], old: Any) -> Any:
         """An update among the results is the user's code too, and can hang."""

@@ -24,11 +24,15 @@ from .key_locks import Priority, PriorityWait, ReservationWait, update_lock
 from .leases import Lease
 from .turn import Turn
 from .values import Values
+from .waiting import together
 
-# The longest wait for all locks together, in seconds. It ends a cycle with a lock that the caller holds.
+# The longest first wait for all locks together, in seconds. It ends a cycle with a lock that the caller holds.
 MAX_LOCK_WAIT = 30.0
 
 MAX_REFUSED_RUNS = 2
+
+# Each of these waits takes a connection, and in the blocking client a thread.
+MAX_WAITS_AT_ONCE = 64
 
 log = logging.getLogger("redfence")
 
@@ -44,6 +48,7 @@ class Fallback:
         self._priorities = PriorityWait()
         self._reservations = ReservationWait(values, keys)
         self._earlier_runs = 0
+        self._misses = 0
         self._has_warned = False
         self._group: LeaseGroup[Lease] | None = None
         self.turn: Turn | None = None
@@ -72,6 +77,7 @@ class Fallback:
             with self._patience.waiting():
                 self._acquire_all(self._group, names, yields, leases)
         except Busy as busy:
+            self._misses += 1
             self.give_up(f"its time to wait for them is over, and {busy}")
         except RedfenceError as error:
             self.give_up(error)
@@ -125,23 +131,31 @@ class Fallback:
     def _acquire_all(
         self, group: LeaseGroup[Lease], names: dict[str, str], yields: bool, leases: Leases | None
     ) -> None:
-        wait = min(self._patience.left, MAX_LOCK_WAIT)
+        wait = min(self._patience.left, MAX_LOCK_WAIT * 2 ** (self._misses // 2))
         until = now() + wait
+        at_once = self._misses % 2 == 1
+        busy_names: list[str] = []
 
         def left() -> float:
             return max(0.0, until - now())
 
-        def lock(name: str, priority: Priority | None) -> None:
-            # Only a holder is waited for, and not a lock service that fails.
-            try:
-                lease = update_lock(self._client, name, 0, leases, priority).acquire(expire_if_dropped=True)
-            except Busy as busy:
-                if busy.problem.get("reason") == "priority":
-                    raise
-                lease = update_lock(self._client, name, left(), leases).acquire(expire_if_dropped=True)
+        def take(name: str, wait: float, priority: Priority | None = None) -> None:
+            lease = update_lock(self._client, name, wait, leases, priority).acquire(expire_if_dropped=True)
             lease._ends_retries = False
             group.add(lease)
             self._limit.apply_to(lease)
+
+        def lock(name: str, priority: Priority | None) -> None:
+            # Only a holder is waited for, and not a lock service that fails.
+            try:
+                take(name, 0, priority)
+            except Busy as busy:
+                if busy.problem.get("reason") == "priority":
+                    raise
+                if at_once:
+                    busy_names.append(name)
+                else:
+                    take(name, left())
 
         for name, key in names.items():
             if group.has_ended():
@@ -152,6 +166,9 @@ class Fallback:
                 lock(name, None)
             elif not self._priorities.then(partial(lock, name), key, left):
                 raise Busy(f"another update still has the priority of {key!r}")
+        while busy_names:
+            together([partial(take, name, left()) for name in busy_names[:MAX_WAITS_AT_ONCE]])
+            del busy_names[:MAX_WAITS_AT_ONCE]
 
     def _warn(self, cause: object) -> None:
         if not self._has_warned:

@@ -37,8 +37,11 @@ class ResultsUpdate(Update[Any]):
         self._results = []
         for key, change in self._updates.items():
             value = change(items[key].value)
-            refuse_erasure(key, items[key].value, value)
-            self._results.append({**_result(key, value), "expected_version": items[key].version})
+            if value is None and not items[key].exists:
+                continue
+            content = _content(value)
+            refuse_erasure(key, items[key].value, content, "results")
+            self._results.append({"key": key, "value": to_blob(content), "expected_version": items[key].version})
 
     def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
         self._send(self._results, leases, in_turn)
@@ -47,7 +50,7 @@ class ResultsUpdate(Update[Any]):
 
 def given_results(values: Mapping[str, Any], call: Call) -> list[Result]:
     """The results that the caller has computed itself."""
-    results = [_result(key, value) for key, value in values.items()]
+    results = [{"key": key, "value": to_blob(_content(value))} for key, value in values.items()]
     for result in results:
         if (version := call.read_version(result["key"])) is not None:
             result["read_version"] = version
@@ -62,5 +65,5 @@ def note_results(results: list[Result], call: Call) -> None:
             call.note_write(result["key"], replaced + 1, result.get("read_version"))
 
 
-def _result(key: str, value: Any) -> Result:
-    return {"key": key, "value": to_blob(bytes(value) if isinstance(value, (bytes, bytearray)) else encoded(value))}
+def _content(value: Any) -> bytes:
+    return bytes(value) if isinstance(value, (bytes, bytearray)) else encoded(value)

@@ -5,6 +5,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 from ..errors import RedfenceError, Rejected, Settled
@@ -18,7 +20,7 @@ class ReservationLike(Protocol):
     amount: int
     settled: bool
 
-    def settle(self, spent: int, *, in_full: bool = False) -> object: ...
+    def settle(self, spent: int) -> object: ...
 
 
 class BudgetLike(Protocol):
@@ -41,10 +43,24 @@ class Spending:
         """Until then, nothing can have been spent."""
         self.has_unknown_cost = False
         """A call has hung, or its cost was refused, so at least the reservation is charged."""
+        self.is_cut_short = False
+        """The function has begun, and has neither returned nor failed, so at least the reservation is charged."""
         self._budget = budget
         self._reservation = reservation
         self._stated: int | None = None
         self._charged = 0
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Surrounds the function."""
+        self.has_begun = True
+        self.is_cut_short = True
+        try:
+            yield
+        except Exception:
+            self.is_cut_short = False
+            raise
+        self.is_cut_short = False
 
     def add(self, amount: int) -> None:
         """States a cost."""
@@ -58,7 +74,7 @@ class Spending:
         """Records what is not yet charged. After a failure, the end of the claim charges the whole reservation."""
         unstated = self._reservation.amount if self.has_begun else 0
         cost = unstated if self._stated is None else self._stated
-        if self.has_unknown_cost:
+        if self.has_unknown_cost or self.is_cut_short:
             cost = max(cost, unstated)
         try:
             self._charge(cost)
@@ -71,11 +87,11 @@ class Spending:
         if not self._reservation.settled:
             try:
                 self._charged = cost
-                self._reservation.settle(cost, in_full=True)
+                self._reservation.settle(cost)
             except Settled:
                 # The claim has ended, and the reservation was charged.
                 self._charged = self._reservation.amount
         if (overrun := cost - self._charged) > 0:
             self._charged = cost
             empty = self._budget._reserve(0, 0, None, None)
-            empty.settle(overrun, in_full=True)
+            empty.settle(overrun)

@@ -91,6 +91,9 @@ class Transport(SharedObject):
         """The answer to one request, sent once. On cancellation or Ctrl-C, `interrupted` takes over the request."""
         if self.endpoint.closed:
             raise RuntimeError("the client has been closed")
+        refusal = self.endpoint.refusal
+        if refusal is not None and path.startswith(refusal.paths):
+            raise Rejected(refusal.message)
         if json is not None:
             content, headers = _to_json(json).encode(), {"content-type": "application/json", **(headers or {})}
         if method != "GET" and path.startswith(_WRITING_PATHS):

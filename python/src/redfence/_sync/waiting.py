@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from time import sleep
 from typing import TypeVar
 
@@ -13,7 +13,7 @@ from .._http.polling import ready
 from .._http.wait_checks import slices
 from .._leases.grant import Grant
 
-__all__ = ["Block", "Waitable", "complete", "run_blocking", "sleep", "stopped_loop"]
+__all__ = ["Block", "Waitable", "complete", "run_blocking", "sleep", "stopped_loop", "together"]
 
 T = TypeVar("T")
 
@@ -68,3 +68,22 @@ class Block:
     def leave(self, kind: type[BaseException] | None) -> bool:
         """Ends the block. Returns whether the work raised an exception of its own."""
         return kind is not None
+
+
+def together(calls: Sequence[Callable[[], None]]) -> None:
+    """Runs the calls at once, and raises the first error after all have ended. Ctrl-C does not wait for them."""
+    errors: list[Exception] = []
+
+    def run(call: Callable[[], None]) -> None:
+        try:
+            call()
+        except Exception as error:
+            errors.append(error)
+
+    threads = [threading.Thread(target=run, args=[call], name="redfence wait", daemon=True) for call in calls]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    if errors:
+        raise errors[0]

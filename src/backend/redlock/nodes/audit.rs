@@ -54,6 +54,15 @@ impl Node {
                 _ => self.if_permitted(connection, "CONFIG", &["GET", "append*"]).await?,
             };
         }
+        let may_have_limit =
+            settings.number("maxmemory") != Some(0) && settings.field("redfence_version").is_none();
+        if may_have_limit
+            && settings.eviction_policy().is_none()
+            && self.health.lock().warned.insert("settings")
+        {
+            let node = &self.address;
+            tracing::warn!(target: crate::lease::risk::TARGET, %node, "evictions cannot be ruled out: INFO has no maxmemory_policy");
+        }
         for risk in settings.risks(&self.link.server(connection), trusts_restarts).into_iter().chain(clock) {
             // A handshake refuses such a node, unless the user has accepted the risk.
             if risk.check != "eviction" && self.health.lock().warned.insert(risk.check) {

@@ -20,6 +20,7 @@ mod fault;
 mod functions;
 mod history;
 mod hnsw;
+mod listing;
 mod privileges;
 mod removed;
 mod schema;
@@ -45,6 +46,7 @@ use crate::memory::store::health::log_warnings;
 use crate::memory::store::key_range::KeyRange;
 use crate::memory::store::removed_scan::RemovedKeys;
 use crate::memory::store::search::index::VectorIndex;
+use crate::memory::store::snapshot::StoreSnapshot;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, Store, StoreError, StoreOptions, Written, checked_key,
@@ -359,6 +361,10 @@ impl Store for PostgresStore {
             return Ok(page);
         }
         search::search(&self.transport, &self.pgvector_schema, query).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Box<dyn StoreSnapshot>>, StoreError> {
+        Ok(Some(Box::new(listing::PostgresSnapshot::begin(Arc::clone(&self.transport)).await?)))
     }
 
     async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {

@@ -1,6 +1,7 @@
 //! Listings and searches as SQL. All text from the caller is passed in parameters.
 
 use serde_json::Value;
+use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::columns::{self, escaped_json, get};
@@ -25,6 +26,22 @@ pub(super) async fn search(
     pgvector_schema: &Result<String, String>,
     query: &Query,
 ) -> Result<Page, StoreError> {
+    let (statement, sql) = statement(transport, pgvector_schema, query)?;
+    let page = page_of(transport, transport.query(&statement, &sql.params()).await?).await?;
+    if let (Some(near), None) = (&query.near, &query.model)
+        && page.entries.first().is_none_or(|entry| entry.score.is_none())
+    {
+        check_dimension(transport, near.len()).await?;
+    }
+    Ok(page)
+}
+
+/// The text of a search, and its parameters.
+pub(super) fn statement(
+    transport: &Transport,
+    pgvector_schema: &Result<String, String>,
+    query: &Query,
+) -> Result<(String, SearchStatement), StoreError> {
     let mut sql = SearchStatement::for_query(transport, query);
     let conditions = sql.conditions(query.matcher()?);
     let columns = format!("{COLUMNS}, {} AS source", sources::column(transport));
@@ -71,8 +88,12 @@ pub(super) async fn search(
                FROM ({hits}) hits WINDOW page AS (ORDER BY {order} ROWS UNBOUNDED PRECEDING)) sized
          ORDER BY {order}"
     );
+    Ok((statement, sql))
+}
+
+pub(super) async fn page_of(transport: &Transport, rows: Vec<Row>) -> Result<Page, StoreError> {
     let mut page = Page::default();
-    for row in transport.query(&statement, &sql.params()).await? {
+    for row in rows {
         match get(&row, "key").and_then(|key| columns::read(&row, &transport.key_encoding.decode(key)?)) {
             Some(Read::Value { value, .. }) => {
                 page.entries.push(Entry { score: get(&row, "score"), ..value })
@@ -84,11 +105,6 @@ pub(super) async fn search(
     if page.entries.is_empty() {
         // Fails if the store was emptied.
         transport.store_row("SELECT FROM redfence_store").await?;
-    }
-    if let (Some(near), None) = (&query.near, &query.model)
-        && page.entries.first().is_none_or(|entry| entry.score.is_none())
-    {
-        check_dimension(transport, near.len()).await?;
     }
     Ok(page)
 }

@@ -224,14 +224,17 @@ impl Transport {
     /// Starts a transaction in the store's schema. The server aborts it if this client stalls.
     pub(super) fn begin(&self) -> String {
         let limit = &self.lock_timeout_ms;
-        let path = self
-            .schema()
-            .map(|name| format!(r#"; SET LOCAL search_path = "{}""#, name.replace('"', r#""""#)));
         format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {limit};
              SET LOCAL idle_in_transaction_session_timeout = {limit}{}",
-            path.unwrap_or_default()
+            self.select_schema()
         )
+    }
+
+    /// What follows `BEGIN`, so that the transaction uses the store's schema.
+    pub(super) fn select_schema(&self) -> String {
+        let set_path = |name: &str| format!(r#"; SET LOCAL search_path = "{}""#, name.replace('"', r#""""#));
+        self.schema().map(set_path).unwrap_or_default()
     }
 
     /// A connection that does not return to the pool.

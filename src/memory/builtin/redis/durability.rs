@@ -142,7 +142,9 @@ impl ServerSettings {
                  the FAILOVER command, add ?wait=1 to the URL, or export the data into a PostgreSQL store",
             ));
         }
-        let is_verified = self.info.is_some() && self.config.contains_key("appendfsync");
+        let shows_eviction =
+            self.field("maxmemory_policy").is_some() || self.field("maxmemory").as_deref() == Some("0");
+        let is_verified = shows_eviction && self.config.contains_key("appendfsync");
         if !is_verified && !trusts_settings && !self.is_embedded() {
             let message = format!(
                 "cannot verify durability without INFO and CONFIG GET; the store needs an append-only file, \

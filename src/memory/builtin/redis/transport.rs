@@ -165,7 +165,8 @@ impl Transport {
             let faults: Vec<_> = settings.faults().into_iter().map(|fault| fault.message).collect();
             *session.settings.lock() = settings;
             if !faults.is_empty() {
-                return Err(ErrorClass::Permanent.into_store_error(self.store(), faults.join("; ")));
+                // An operator can correct them at any time, so workers wait as in an outage.
+                return Err(ErrorClass::Transient.into_store_error(self.store(), faults.join("; ")));
             }
         }
         *session.durable_until.lock() = self.clock.now() + SETTINGS_INTERVAL;

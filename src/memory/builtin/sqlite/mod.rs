@@ -10,6 +10,7 @@ mod extension;
 mod fault;
 mod files;
 mod group;
+mod listing;
 mod new_file;
 mod removed;
 mod rows;
@@ -32,11 +33,13 @@ use crate::memory::store::entry::now;
 use crate::memory::store::fault::ErrorClass;
 use crate::memory::store::key_range::KeyRange;
 use crate::memory::store::removed_scan::RemovedKeys;
+use crate::memory::store::snapshot::StoreSnapshot;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Operation, Page, Put, Query, Read,
     Store, StoreError, StoreOptions, Written, checked_embedding, checked_key,
 };
 pub use embedding::{MAX_NEIGHBOURS, Neighbour};
+use listing::SqliteSnapshot;
 use rows::SqliteTables;
 use thread::ConnectionThread;
 
@@ -64,6 +67,8 @@ pub struct SqliteStore {
     reader: ConnectionThread,
     /// A third connection, so that long searches do not delay reads and writes.
     searcher: ConnectionThread,
+    /// `None` in memory.
+    path: Option<PathBuf>,
 }
 
 impl SqliteStore {
@@ -82,16 +87,13 @@ impl SqliteStore {
         path: PathBuf,
         options: &StoreOptions,
     ) -> Result<Self, StoreError> {
-        let name = Arc::<str>::from(format!("sqlite:{}", path.display()));
-        let start = || {
-            let path = path.clone();
-            let store = Arc::clone(&name);
-            let options = options.clone();
-            ConnectionThread::start(Arc::clone(&name), options.timeout, move || {
-                schema::open(&path, &store, &options)
-            })
-        };
-        Ok(Self { writer: start().await?, reader: start().await?, searcher: start().await? })
+        let start = || connect(path.clone(), options.clone());
+        Ok(Self {
+            writer: start().await?,
+            reader: start().await?,
+            searcher: start().await?,
+            path: Some(path),
+        })
     }
 
     /// Creates a store in memory, whose data is lost when its last clone is dropped.
@@ -102,7 +104,7 @@ impl SqliteStore {
         let name = Arc::<str>::from("sqlite:memory");
         let store = Arc::clone(&name);
         let writer = ConnectionThread::start(name, None, move || schema::open_in_memory(&store)).await?;
-        Ok(Self { reader: writer.clone(), searcher: writer.clone(), writer })
+        Ok(Self { reader: writer.clone(), searcher: writer.clone(), writer, path: None })
     }
 
     /// Writes a value and its embedding atomically. The previous embedding is always removed, also if
@@ -136,6 +138,12 @@ impl SqliteStore {
             .run(move |connection| embedding::nearest(&SqliteTables(&*connection.transaction()?), &to, limit))
             .await
     }
+}
+
+async fn connect(path: PathBuf, options: StoreOptions) -> Result<ConnectionThread, StoreError> {
+    let name = Arc::<str>::from(format!("sqlite:{}", path.display()));
+    ConnectionThread::start(Arc::clone(&name), options.timeout, move || schema::open(&path, &name, &options))
+        .await
 }
 
 #[async_trait]
@@ -223,6 +231,14 @@ impl Store for SqliteStore {
         let thread = if query.is_listing() { &self.reader } else { &self.searcher };
         let query = query.clone();
         thread.run(move |connection| search::search(&SqliteTables(&*connection.transaction()?), &query)).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Box<dyn StoreSnapshot>>, StoreError> {
+        let Some(path) = &self.path else { return Ok(None) };
+        // This fails if the file was replaced, in which case the path leads to another store.
+        self.reader.run(|_| Ok(())).await?;
+        let options = StoreOptions::default().existing_only().timeout(self.request_timeout());
+        Ok(Some(Box::new(SqliteSnapshot::begin(connect(path.clone(), options).await?).await?)))
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {

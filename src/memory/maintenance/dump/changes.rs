@@ -8,6 +8,9 @@ use super::error::DumpError;
 use crate::memory::Entry;
 use crate::memory::store::entry::now;
 
+/// How far this machine's clock may be behind that of the store, which decides when a value expires.
+const MAX_CLOCK_SKEW: Duration = Duration::from_mins(1);
+
 /// The entries of the first pass that the second has not found yet.
 #[derive(Default)]
 pub(super) struct Exported {
@@ -32,7 +35,7 @@ impl Exported {
     /// Fails if an entry was removed. One that has expired is no change, because it expires in the dump too.
     pub(super) fn finish(self) -> Result<(), DumpError> {
         let now = UNIX_EPOCH + Duration::from_micros(now().cast_unsigned());
-        if self.entries.values().all(|expiry| expiry.is_some_and(|expiry| expiry <= now)) {
+        if self.entries.values().all(|expiry| expiry.is_some_and(|expiry| expiry <= now + MAX_CLOCK_SKEW)) {
             return Ok(());
         }
         Err(DumpError::Changed { key: None })

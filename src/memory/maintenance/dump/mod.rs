@@ -18,8 +18,8 @@
 //!
 //! [`Import`] reads a dump of any size. [`import`] always uses one transaction.
 //!
-//! Recorded tokens, operation IDs, removed keys, histories and the priorities of updates are not exported. An export
-//! fails if the store changes meanwhile, so stop all writers first.
+//! Recorded tokens, operation IDs, removed keys, histories and the priorities of updates are not exported. SQLite and
+//! PostgreSQL are exported from one snapshot. The export of another store fails if that changes meanwhile.
 
 mod changes;
 mod error;
@@ -31,8 +31,9 @@ mod unfinished;
 use std::io::{self, BufRead, Write};
 
 use super::removed_keys::is_note;
+use crate::memory::store::snapshot::StoreSnapshot;
 use crate::memory::updates::priority::is_priority;
-use crate::memory::{EmbeddingSource, Entry, Query, RESERVED, Store};
+use crate::memory::{EmbeddingSource, Entry, Page, Query, RESERVED, Store, StoreError};
 use changes::Exported;
 pub use error::DumpError;
 pub use importer::Import;
@@ -42,7 +43,7 @@ pub use unfinished::{UnfinishedImport, unfinished_imports};
 /// Writes the entries under `prefix` and returns their number. The empty prefix includes
 /// [reserved](RESERVED) keys. `progress` receives the running total.
 ///
-/// A store has no snapshot, so this reads the entries a second time, and fails if one was written or removed.
+/// If the store has no snapshots, this reads the entries a second time, and fails if one was written or removed.
 ///
 /// # Errors
 /// [`DumpError::Changed`], [`DumpError::Io`], [`DumpError::Store`] or [`DumpError::Unfinished`]; the output is then
@@ -56,7 +57,7 @@ pub async fn export(
     write_dump(store, prefix, out, progress, Some(Exported::default())).await
 }
 
-/// Like [`export`], but accepts changes. The dump can then have one half of a change of several keys.
+/// Like [`export`], but accepts changes. Without a snapshot, the dump can then have one half of a change of several keys.
 ///
 /// # Errors
 /// As [`export`], except for [`DumpError::Changed`].
@@ -80,8 +81,16 @@ async fn write_dump(
     let mut count = 0;
     write_line(&mut out, &Marker::Begin)?;
     out.flush()?;
-    check_finished(store).await?;
-    for_each_page(store, Query::prefix(prefix).with_embeddings(), |entries| {
+    let source: Box<dyn StoreSnapshot + '_> = match store.snapshot().await? {
+        Some(snapshot) => {
+            exported = None;
+            snapshot
+        }
+        None => Box::new(Unfrozen(store)),
+    };
+    let source = &*source;
+    check_finished(store, source).await?;
+    for_each_page(source, Query::prefix(prefix).with_embeddings(), |entries| {
         for entry in entries {
             write_record(&mut out, entry)?;
             if let Some(exported) = &mut exported {
@@ -93,10 +102,10 @@ async fn write_dump(
         Ok(())
     })
     .await?;
-    check_finished(store).await?;
+    check_finished(store, source).await?;
     if let Some(mut exported) = exported {
         let compare = |entries: &[Entry]| entries.iter().try_for_each(|entry| exported.compare(entry));
-        for_each_page(store, Query::prefix(prefix), compare).await?;
+        for_each_page(source, Query::prefix(prefix), compare).await?;
         exported.finish()?;
     }
     write_line(&mut out, &Marker::End { records: count })?;
@@ -104,9 +113,19 @@ async fn write_dump(
     Ok(count)
 }
 
-/// Visits the entries of `query` that belong in a dump.
+/// Stands in for the snapshot of a store that has none.
+struct Unfrozen<'a>(&'a dyn Store);
+
+#[async_trait::async_trait]
+impl StoreSnapshot for Unfrozen<'_> {
+    async fn list(&self, query: &Query) -> Result<Page, StoreError> {
+        self.0.search(query).await
+    }
+}
+
+/// Visits the entries of `query` that belong in a dump. Fails at the marker of an import.
 async fn for_each_page(
-    store: &dyn Store,
+    source: &dyn StoreSnapshot,
     query: Query,
     mut visit: impl FnMut(&[Entry]) -> Result<(), DumpError> + Send,
 ) -> Result<(), DumpError> {
@@ -115,7 +134,7 @@ async fn for_each_page(
     for prefix in prefixes {
         let mut query = Query { prefix: prefix.to_owned(), complete: true, ..query.clone() }.limit(1000);
         loop {
-            let mut page = store.search(&query).await?;
+            let mut page = source.list(&query).await?;
             query.after = page.entries.last().map(|last| last.key.clone());
             page.entries.retain(|Entry { key, .. }| {
                 !is_priority(key)
@@ -136,8 +155,12 @@ async fn for_each_page(
     Ok(())
 }
 
-async fn check_finished(store: &dyn Store) -> Result<(), DumpError> {
-    unfinished_imports(store).await?.pop().map_or(Ok(()), |import| Err(DumpError::Unfinished(import)))
+async fn check_finished(store: &dyn Store, source: &dyn StoreSnapshot) -> Result<(), DumpError> {
+    // A store without transactions cannot import in batches.
+    if !store.capabilities().transactions {
+        return Ok(());
+    }
+    for_each_page(source, Query::prefix(unfinished::prefix()), |_| Ok(())).await
 }
 
 /// Imports JSON lines or one JSON array in a single [`commit`](Store::commit), and returns the

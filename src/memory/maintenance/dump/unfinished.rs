@@ -19,7 +19,7 @@ pub struct UnfinishedImport {
     records: u64,
 }
 
-fn prefix() -> String {
+pub(super) fn prefix() -> String {
     format!("{RESERVED}imports/")
 }
 

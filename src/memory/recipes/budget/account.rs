@@ -16,8 +16,7 @@ pub(super) const MAX_RESERVATIONS: usize = 50_000;
 pub struct Account {
     /// The maximum amount that may be spent.
     pub limit: u64,
-    /// The sum of all settlements. [Settling in full](super::Budget::settle_in_full) can take it beyond the
-    /// limit.
+    /// The sum of all settlements. An overrun can take it beyond the limit.
     pub spent: u64,
     reserved: BTreeMap<String, Held>,
     #[serde(default, skip_serializing)]

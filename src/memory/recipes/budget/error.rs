@@ -17,12 +17,8 @@ pub enum BudgetError {
         /// The limit.
         limit: u64,
     },
-    /// More was spent than was reserved. Reserve the most that a call can cost, or use
-    /// [`Budget::settle_in_full`](super::Budget::settle_in_full).
-    #[error(
-        "{actual} spent, but only {reserved} reserved: the reservation is now settled at {reserved}; to record the \
-         rest, reserve 0 and settle the difference in full"
-    )]
+    /// More was spent than was reserved, and the settlement was to count [at most that](super::Adjustment::SettleAtMostReserved).
+    #[error("{actual} spent, but only the reserved {reserved} were counted, as the settlement has asked")]
     AboveReservation {
         /// The amount actually spent.
         actual: u64,

@@ -94,6 +94,8 @@ pub enum Adjustment {
     SettleAbandoned(Duration),
     /// As [`Budget::settle_in_full`].
     SettleInFull(Reservation, u64),
+    /// Like `Settle`, but counts at most the reserved amount, and reports more as [`BudgetError::AboveReservation`].
+    SettleAtMostReserved(Reservation, u64),
 }
 
 impl Budget {
@@ -137,24 +139,21 @@ impl Budget {
         Ok(Reservation { id: self.call(Request::Reserve(amount)).await?.id, amount })
     }
 
-    /// Records `actual` as spent, and returns the rest of the reservation to the budget. Pass 0 to
-    /// cancel it.
+    /// Records `actual` as spent, even if it exceeds the reservation or the limit, and returns the rest of the
+    /// reservation to the budget. Pass 0 to cancel it.
     ///
     /// # Errors
     /// [`BudgetError::Settled`] if the reservation was already settled.
-    /// [`BudgetError::AboveReservation`] if `actual` exceeds it; the reserved amount then counts as
-    /// spent.
     pub async fn settle(&self, reservation: &Reservation, actual: u64) -> Result<(), BudgetError> {
-        self.call(Request::Settle { id: reservation.id.clone(), actual }).await.map(drop)
+        self.call(Request::SettleInFull { id: reservation.id.clone(), actual }).await.map(drop)
     }
 
-    /// Like [`settle`](Self::settle), but records all of `actual` even if it exceeds the reservation or the
-    /// limit. Later reservations get only what is left. Use it when the cost is not known in advance.
+    /// The same as [`settle`](Self::settle).
     ///
     /// # Errors
-    /// [`BudgetError::Settled`] if the reservation was already settled.
+    /// As `settle`.
     pub async fn settle_in_full(&self, reservation: &Reservation, actual: u64) -> Result<(), BudgetError> {
-        self.call(Request::SettleInFull { id: reservation.id.clone(), actual }).await.map(drop)
+        self.settle(reservation, actual).await
     }
 
     /// Settles, at their full amount, all reservations that are older than `age` by the wall clock.
@@ -178,8 +177,13 @@ impl Budget {
     pub async fn adjust(&self, adjustment: Adjustment) -> Result<Totals, BudgetError> {
         let request = match adjustment {
             Adjustment::Open(limit) => Request::Open(limit),
-            Adjustment::Settle(Reservation { id, .. }, actual) => Request::Settle { id, actual },
-            Adjustment::SettleInFull(Reservation { id, .. }, actual) => Request::SettleInFull { id, actual },
+            Adjustment::Settle(Reservation { id, .. }, actual)
+            | Adjustment::SettleInFull(Reservation { id, .. }, actual) => {
+                Request::SettleInFull { id, actual }
+            }
+            Adjustment::SettleAtMostReserved(Reservation { id, .. }, actual) => {
+                Request::Settle { id, actual }
+            }
             Adjustment::SettleAbandoned(age) => Request::SettleAbandoned(age),
         };
         Ok(self.call(request).await?.totals)
@@ -315,22 +319,22 @@ mod tests {
         budget.settle(&one, 2).await.unwrap();
         assert!(matches!(budget.settle(&one, 2).await, Err(BudgetError::Settled)));
         let two = budget.reserve(8).await.unwrap();
-        let error = budget.settle(&two, 9).await.unwrap_err();
+        let error = budget.adjust(Adjustment::SettleAtMostReserved(two, 9)).await.unwrap_err();
         assert!(matches!(error, BudgetError::AboveReservation { actual: 9, reserved: 8 }), "{error}");
         assert_eq!(budget.account().await.unwrap().available(), 0);
     }
 
     #[tokio::test]
-    async fn an_overrun_that_is_settled_in_full_limits_later_reservations() {
+    async fn an_overrun_limits_later_reservations() {
         let budget = budget();
         budget.open(1_000).await.unwrap();
         let mut calls = 0;
         while let Ok(reservation) = budget.reserve(100).await {
             calls += 1;
             for _ in 0..2 {
-                budget.idempotent(reservation.id()).settle_in_full(&reservation, 400).await.unwrap();
+                budget.idempotent(reservation.id()).settle(&reservation, 400).await.unwrap();
             }
-            assert!(matches!(budget.settle_in_full(&reservation, 400).await, Err(BudgetError::Settled)));
+            assert!(matches!(budget.settle(&reservation, 400).await, Err(BudgetError::Settled)));
         }
         let account = budget.account().await.unwrap();
         assert_eq!((calls, account.spent, account.reserved(), account.available()), (3, 1_200, 0, 0));

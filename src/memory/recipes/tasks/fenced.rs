@@ -16,6 +16,7 @@ use super::{Claim, TaskQueue};
 use crate::memory::store::adapters;
 use crate::memory::store::error::unsupported;
 use crate::memory::store::removed_scan::RemovedKeys;
+use crate::memory::store::snapshot::StoreSnapshot;
 use crate::memory::updates::receipt::UNREACHABLE_VERSION;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
@@ -229,6 +230,10 @@ impl Store for ClaimFencedStore {
 
     async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {
         self.store.set_vector_index(index).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Box<dyn StoreSnapshot>>, StoreError> {
+        self.store.snapshot().await
     }
 
     async fn scan_removed(&self, prefix: &str, cursor: Option<&str>) -> Result<RemovedKeys, StoreError> {

@@ -79,7 +79,7 @@ async fn concurrent_calls_share_writes_and_survive_cancellation_of_the_first() {
 async fn overspending_is_checked_against_the_stored_reservation() {
     let budget = budget(&FaultyStore::new(), 100).await;
     let inflated = Reservation::known(budget.reserve(10).await.unwrap().id(), 90);
-    let result = budget.settle(&inflated, 90).await;
+    let result = budget.adjust(super::super::Adjustment::SettleAtMostReserved(inflated, 90)).await;
     assert!(matches!(result, Err(BudgetError::AboveReservation { actual: 90, reserved: 10 })), "{result:?}");
 }
 

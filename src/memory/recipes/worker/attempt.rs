@@ -65,8 +65,10 @@ impl Settings {
         if let Some(spending) = spending {
             let cost = match outcome {
                 _ if !has_begun => Some(0),
-                // The cost of the call that hangs is unknown.
-                Outcome::TimedOut => cost.get().filter(|stated| *stated > spending.reserved()),
+                // The cost of the call that was dropped is unknown.
+                Outcome::TimedOut | Outcome::Lost | Outcome::Interrupted => {
+                    cost.get().filter(|stated| *stated > spending.reserved())
+                }
                 _ => cost.get(),
             };
             spending.settle(cost).await;

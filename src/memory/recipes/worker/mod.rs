@@ -40,7 +40,6 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 /// use redfence::memory::{InProcessStore, SharedMemory};
 ///
 /// async fn summarize(task: ClaimedTask) -> std::io::Result<Results> {
-///     task.spend(0); // a call that fails costs nothing
 ///     let summary = task.claim.payload.to_ascii_uppercase(); // call the model here
 ///     task.spend(400);
 ///     Ok(Results::new().set(format!("summaries/{}", task.claim.task), summary))

@@ -43,12 +43,10 @@ impl Spending {
 
     async fn charge(&self, cost: u64) -> Result<(), BudgetError> {
         let overrun = cost.saturating_sub(self.reservation.amount());
-        match self.budget.settle_in_full(&self.reservation, cost).await {
+        match self.budget.settle(&self.reservation, cost).await {
             // The claim has ended, and the reservation was charged.
             Err(BudgetError::Settled) if overrun == 0 => Ok(()),
-            Err(BudgetError::Settled) => {
-                self.budget.settle_in_full(&self.budget.reserve(0).await?, overrun).await
-            }
+            Err(BudgetError::Settled) => self.budget.settle(&self.budget.reserve(0).await?, overrun).await,
             other => other,
         }
     }

@@ -37,6 +37,8 @@ pub(super) struct KeyLocks<'a> {
     keys: Vec<&'a str>,
     callers_fence: Option<&'a Fence>,
     starvation: Starvation,
+    /// How often the time for the locks has run out.
+    misses: u32,
     /// For each key, the only update whose priority this call waits for.
     found: BTreeMap<&'a str, Entry>,
     /// Since its first refused wait: the reserved keys that it waits for, with their versions.
@@ -63,6 +65,7 @@ impl<'a> KeyLocks<'a> {
             keys,
             callers_fence,
             starvation: Starvation::default(),
+            misses: 0,
             found: BTreeMap::new(),
             awaited: None,
             held: None,
@@ -97,7 +100,12 @@ impl<'a> KeyLocks<'a> {
             return Acquisition::NotNeeded;
         };
         let mut guards = Vec::new();
-        if let Err(cause) = self.acquire(locks, fallback, &mut guards).await {
+        let (wait, at_once) = fallback.after_misses(self.misses, wait_left);
+        let begun = self.memory.clock.now();
+        if let Err(cause) =
+            self.acquire(locks, rules::Fallback { wait, ..fallback }, at_once, &mut guards).await
+        {
+            self.misses += u32::from(self.memory.clock.now().since(begun) >= wait);
             join_all(guards.into_iter().map(LockGuard::release)).await;
             self.warn(cause);
             return Acquisition::Postponed;
@@ -152,11 +160,12 @@ impl<'a> KeyLocks<'a> {
         unlocked
     }
 
-    /// Acquires the locks in order. After an error, the caller must release those in `guards`.
+    /// Acquires the locks in order, or queues for the busy ones `at_once`. After an error, the caller must release those in `guards`.
     async fn acquire(
         &mut self,
         locks: &DistributedLock,
         fallback: rules::Fallback,
+        at_once: bool,
         guards: &mut Vec<LockGuard>,
     ) -> Result<(), String> {
         let memory = self.memory;
@@ -167,6 +176,7 @@ impl<'a> KeyLocks<'a> {
             keys_by_lock.entry(memory.lock_of(locks, key)).or_default().push(key);
         }
         let callers_lock = self.callers_fence.and_then(Fence::lock);
+        let mut waits = Vec::new();
         for name in rules::locks(keys_by_lock.keys().collect(), |name| Some(name.as_ref()) == callers_lock) {
             // A fallback without any time to wait still tries each lock.
             if left().is_zero() && !fallback.wait.is_zero() {
@@ -177,12 +187,19 @@ impl<'a> KeyLocks<'a> {
                     return Err(format!("another update still has the priority of {key:?}"));
                 }
             }
-            let lock = || locks.lock(name.as_ref());
+            let lock = move || locks.lock(name.as_ref()).for_work();
             // Only a holder is waited for, and not a lock service that fails.
             let mut acquired = lock().try_acquire().await;
             if let Err(AcquireError::Contended { .. }) = acquired {
+                if at_once {
+                    waits.push(async move { lock().timeout(left()).acquire().await });
+                    continue;
+                }
                 acquired = lock().timeout(left()).acquire().await;
             }
+            guards.push(acquired.map_err(|error| with_causes(&error))?);
+        }
+        for acquired in join_all(waits).await {
             guards.push(acquired.map_err(|error| with_causes(&error))?);
         }
         if guards.iter().all(|guard| guard.is_held()) { Ok(()) } else { Err(LOCK_LOST.to_owned()) }

@@ -63,10 +63,9 @@ pub(super) struct Spent {
     reservation: Reserved,
     /// The actual cost. The remainder becomes available again.
     spent: u64,
-    /// Records all of `spent`, even beyond the reservation and the limit, instead of failing with
-    /// `above_reservation`.
-    #[serde(default)]
-    in_full: bool,
+    /// By default, all of `spent` is recorded, even beyond the reservation and the limit. With `false`, at most the
+    /// reservation is, and more fails with `above_reservation`.
+    in_full: Option<bool>,
 }
 
 /// Selects reservations whose clients have probably crashed.
@@ -184,7 +183,7 @@ pub(super) async fn settle(
 ) -> Result<Response, Problem> {
     let reservation = Reservation::known(reservation.id, reservation.amount);
     let budget = server.budget_for_call(&client, Right::Spend, &name, call.key())?;
-    let settle = if in_full { Adjustment::SettleInFull } else { Adjustment::Settle };
+    let settle = if in_full == Some(false) { Adjustment::SettleAtMostReserved } else { Adjustment::Settle };
     let totals = budget.adjust(settle(reservation, spent)).await.map_err(budget_problem)?;
     Ok(totals_if_readable(totals, &client, &name))
 }

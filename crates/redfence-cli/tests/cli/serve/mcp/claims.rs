@@ -132,16 +132,16 @@ fn an_answered_claim_outlasts_its_cancellation() {
 }
 
 #[test]
-fn an_overrun_is_recorded_in_full_on_request() {
+fn an_overrun_is_recorded_in_full_by_default() {
     let daemon = Daemon::start(&TOOLS);
     daemon.call("PUT", "/v1/budgets/b", &headers(PLANNER), br#"{"limit": 1000}"#).expect(200);
     let session = Session::open(&daemon, PLANNER);
     let reserve = |amount: u64| session.tool("budget_reserve", &json!({ "budget": "b", "amount": amount }));
-    for (in_full, available) in [(false, 900), (true, 500)] {
+    for (in_full, available) in [(Some(false), 900), (None, 500)] {
         let id = reserve(100)["reservation"].take();
         let settle =
             json!({ "budget": "b", "reservation": id, "amount": 100, "spent": 400, "in_full": in_full });
-        assert_eq!(session.tool("budget_settle", &settle)["settled"] == true, in_full);
+        assert_eq!(session.tool("budget_settle", &settle)["settled"] == true, in_full.is_none());
         assert_eq!(reserve(1000)["available"], available);
     }
 }
