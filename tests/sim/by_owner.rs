@@ -40,7 +40,7 @@ fn a_classic_check_reports_only_the_remaining_ttl_that_a_quorum_has() {
 
 /// A release has reached only one node, whose reply to the extension follows those of a quorum.
 #[test]
-fn an_extension_is_lost_when_a_late_reply_shows_a_tombstone() {
+fn an_extension_that_has_won_removes_no_key_after_a_late_tombstone() {
     let mut harness = Harness::new(3, 2);
     let [holder, operator] = [(); 2].map(|()| harness.client(|builder| builder));
     let handle = harness.call(&holder, async |caller| caller.acquire(JOB, TTL * 3, TTL).await).expect("free");
@@ -54,8 +54,8 @@ fn an_extension_is_lost_when_a_late_reply_shows_a_tombstone() {
         |node| harness.world.key(node, JOB).is_some_and(|(_, remaining_ttl)| remaining_ttl > TTL * 3);
     assert!(is_extended(0) && is_extended(1) && extension.borrow().is_none());
     harness.world.repair(holder.host, Host::Node(2));
-    assert!(!harness.finish(&extension), "the report shows a quorum");
+    assert!(harness.finish(&extension), "a quorum has extended the lease");
     harness.run_for(SECOND / 10);
-    assert_eq!([0, 1, 2].map(|node| harness.world.key(node, JOB)), [None; 3]);
+    assert_eq!([0, 1, 2].map(|node| harness.world.key(node, JOB).is_some()), [true, true, false]);
     harness.assert_safe();
 }

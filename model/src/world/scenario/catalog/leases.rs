@@ -329,7 +329,7 @@ fn breaks_and_releases() -> Vec<Scenario> {
             "r11-break",
             "a break may miss a node and span a rejoin: once it has succeeded, no heartbeat wins",
             broken,
-            85_808,
+            85_740,
             &[holds(Finality), reached(Ended), reached(Joined)],
         ),
         caught_mutant(
@@ -361,7 +361,7 @@ fn breaks_and_releases() -> Vec<Scenario> {
             "r11-portable-release",
             "one process releases a portable lease while another extends it and restores a key: no later check wins",
             released,
-            31_431,
+            29_681,
             &[holds(Finality), reached(Ended), reached(Restored)],
         ),
         scenario(

@@ -42,7 +42,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     // B's heartbeat is answered, and its request to node 2 is still on its way.
     let after_heartbeat = Settings {
         prefix: const {
-            &[begin(A), Serve(A, ALL_NODES), hand_over(), agent(1, Stateless::Renew(4)), Serve(1, &[0, 1])]
+            &[begin(A), Serve(A, ALL_NODES), hand_over(), agent(1, Stateless::Renew(2)), Serve(1, &[0, 1])]
         },
         ..beside_heartbeat
     };
@@ -136,7 +136,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "r14-own-heartbeat",
             "a heartbeat meets the tombstone of its own host's release, and removes no key before that release has its outcome",
             on_one_host,
-            333_525,
+            319_375,
             &[holds(TrueLoss), holds(Finality), reached(Ended)],
         ),
         scenario(
