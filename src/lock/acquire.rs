@@ -283,3 +283,17 @@ impl LockRequest {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_work_that_is_stopped_has_a_maximum_hold_by_default() {
+        let locks = DistributedLock::builder().url("redis://a,redis://b,redis://c").build().unwrap();
+        let minute = Duration::from_mins(1);
+        assert_eq!(locks.lock("a").defaults.hold_limit(), None);
+        assert_eq!(locks.lock("a").for_work().defaults.hold_limit(), Some(60 * minute));
+        assert_eq!(locks.lock("a").max_hold(minute).for_work().defaults.hold_limit(), Some(minute));
+    }
+}

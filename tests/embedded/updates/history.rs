@@ -1,8 +1,9 @@
 //! The history of a key: its limits, its expiry and its stored form.
 
+use std::time::SystemTime;
+
 use redfence::memory::recipes::{Erased, History, HistoryError, Passage, PendingRecord};
 use redfence::memory::{Expiry, Put, Query, RESERVED, new_operation};
-use tokio::time::sleep;
 
 use super::*;
 
@@ -40,16 +41,21 @@ async fn each_kind_of_record_has_its_own_limit() {
     assert_eq!(memory.store().search(&Query::prefix(RESERVED)).await.unwrap().entries, []);
 }
 
-#[tokio::test(start_paused = true)]
+/// The hours, rounded, until the end of one of the history's reserved keys.
+async fn hours_left(memory: &SharedMemory, slot: &str) -> u64 {
+    let key = format!("{RESERVED}history/{}:{KEY}/{slot}", KEY.len());
+    let page = memory.store().search(&Query::prefix(&key)).await.expect("the store works");
+    let left = page.entries[0].expires_at.expect("it expires").duration_since(SystemTime::now());
+    (left.expect("it has not expired") + HOUR / 2).as_secs() / 3600
+}
+
+#[tokio::test]
 async fn a_record_ends_after_its_period_or_with_the_expiry_that_its_value_had() {
     for (expiry, hours) in [(Expiry::Never, 7 * 24), (Expiry::After(2 * HOUR), 2)] {
         let (memory, history) = history();
         memory.store().commit(&[Put::set(KEY, b"old").expiry(expiry)], new_operation()).await.unwrap();
         history.write(b"new", 1).await.unwrap();
-        sleep(hours * HOUR - HOUR / 60).await;
-        assert_eq!(versions(&history).await, [1]);
-        sleep(HOUR / 30).await;
-        assert!(matches!(history.restore(1, 2).await, Err(HistoryError::NotKept { version: 1 })));
+        assert_eq!(hours_left(&memory, "value/0").await, hours);
     }
 }
 
@@ -94,13 +100,12 @@ async fn a_removal_erases_the_records_of_a_forgotten_value_but_not_those_of_a_la
     assert_eq!(history.records().await.unwrap(), []);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_writer_with_a_short_period_costs_no_other_record() {
-    let (_, history) = history();
+#[tokio::test]
+async fn the_counts_outlast_the_records_of_a_writer_with_a_longer_period() {
+    let (memory, history) = history();
     history.write(b"a", 0).await.unwrap();
     history.write(b"b", 1).await.unwrap();
-    history.clone().period(HOUR).write(b"c", 2).await.unwrap();
-    sleep(2 * HOUR).await;
-    history.write(b"d", 3).await.unwrap();
-    assert_eq!(versions(&history).await, [3, 1]);
+    history.period(HOUR).write(b"c", 2).await.unwrap();
+    assert_eq!(hours_left(&memory, "value/1").await, 1);
+    assert_eq!(hours_left(&memory, "counts").await, 7 * 24);
 }

@@ -10,7 +10,7 @@ use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::encode_value;
 use crate::service::client::Right;
-use crate::service::history::Kept;
+use crate::service::content::Kept;
 use crate::service::results::TaskResult;
 use crate::service::write::{Write, WriteOutcome};
 

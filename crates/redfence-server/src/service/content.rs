@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use redfence::memory::recipes::Passage;
 use redfence::memory::{Expiry, Put};
-
-use super::history::Kept;
 
 /// When to write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,6 +11,15 @@ pub(crate) enum Condition {
     Always,
     Version(u64),
     Absent,
+}
+
+/// What a write keeps of the text that it erases.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Kept<'a> {
+    #[default]
+    Nothing,
+    Value,
+    Passage(Passage<'a>),
 }
 
 /// What to write. Omitted embeddings and expiry are kept under [`Condition::Version`] or a read version, else cleared.

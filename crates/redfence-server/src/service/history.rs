@@ -3,26 +3,18 @@
 use std::sync::atomic::AtomicUsize;
 
 use futures_util::StreamExt;
-use redfence::memory::recipes::{History, Passage, PendingRecord};
+use redfence::memory::recipes::{History, PendingRecord};
 use redfence::memory::{Action, MAX_VALUE_BYTES, Put, StoreError};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
+use super::content::Kept;
 use super::puts::Part;
 use super::versions::without_effect;
 use super::write_log::Author;
 
 /// How many keys of one write are read, or have their histories erased, at once. Each can take 16 MiB.
 const CONCURRENT_KEYS: usize = 32;
-
-/// What a write keeps of the text that it erases.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) enum Kept<'a> {
-    #[default]
-    Nothing,
-    Value,
-    Passage(Passage<'a>),
-}
 
 impl Service {
     /// It needs both rights, so that a mere reader never sees what was redacted.

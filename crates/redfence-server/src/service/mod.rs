@@ -13,7 +13,7 @@ pub(crate) mod embeddings;
 mod guard_queues;
 pub(crate) mod guarded_write;
 pub(crate) mod heirs;
-pub(crate) mod history;
+mod history;
 pub(crate) mod json_size;
 pub(crate) mod keys;
 pub(crate) mod lease_id;

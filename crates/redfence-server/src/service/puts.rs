@@ -7,9 +7,8 @@ use redfence::memory::{Action, EmbeddingSource, Embeddings, Expiry, Fence, Put, 
 use redfence_proto::Timestamp;
 
 use super::Service;
-use super::content::{Condition, Content};
+use super::content::{Condition, Content, Kept};
 use super::embeddings::{Computed, WRITE_TIMEOUT};
-use super::history::Kept;
 
 /// Keeps `redfence memory embed` from sending a value that was written with an empty list of embeddings.
 static OPTED_OUT: EmbeddingSource = EmbeddingSource::empty(SourceState::OptedOut);

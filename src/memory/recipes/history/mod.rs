@@ -5,11 +5,13 @@ mod recording;
 mod slots;
 
 use std::cmp::Reverse;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use crate::memory::store::error::{invalid, unsupported};
 use crate::memory::{Committed, Entry, Expiry, Put, Query, Read, SharedMemory, StoreError, checked_key};
 pub use record::{Erased, HistoryRecord};
+use recording::Recorder;
 pub use recording::{Passage, PendingRecord};
 pub(in crate::memory) use slots::is_history;
 
@@ -42,11 +44,7 @@ const MAX_NAME_BYTES: usize = 200;
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct History {
-    memory: SharedMemory,
-    key: String,
-    period: Duration,
-    client: String,
-    agent: String,
+    recorder: Recorder,
 }
 
 /// Why a recorded write was not applied, or why its outcome is unknown.
@@ -79,18 +77,19 @@ impl History {
     /// The history of this key.
     pub fn new(memory: SharedMemory, key: impl AsRef<str>) -> Self {
         let key = key.as_ref().to_owned();
-        Self { memory, key, period: Self::DEFAULT_PERIOD, client: String::new(), agent: String::new() }
+        let period = Self::DEFAULT_PERIOD;
+        Self { recorder: Recorder { memory, key, period, client: String::new(), agent: String::new() } }
     }
 
     /// Keeps the records of its writes for this long, or until their value would have expired. Zero keeps none.
     pub fn period(self, period: Duration) -> Self {
-        Self { period, ..self }
+        Self { recorder: Recorder { period, ..self.recorder } }
     }
 
     /// Names the writer in its records. Each name is cut after 200 bytes.
     pub fn writer(self, client: &str, agent: &str) -> Self {
         let cut = |name: &str| name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned();
-        Self { client: cut(client), agent: cut(agent), ..self }
+        Self { recorder: Recorder { client: cut(client), agent: cut(agent), ..self.recorder } }
     }
 
     /// The records, newest first.
@@ -118,11 +117,14 @@ impl History {
         after: Option<&str>,
     ) -> Result<(Vec<HistoryRecord>, Option<String>), StoreError> {
         let (entries, next) = self.entries(after).await?;
-        let counts_key = slots::counts_key(&self.key);
+        let counts_key = slots::counts_key(&self.recorder.key);
         let mut records = Vec::new();
         for entry in entries.iter().filter(|entry| entry.key != counts_key) {
             let unreadable = |_| {
-                invalid(format!("the history of {:?} has a record that this release cannot read", self.key))
+                invalid(format!(
+                    "the history of {:?} has a record that this release cannot read",
+                    self.recorder.key
+                ))
             };
             records.push(HistoryRecord::decode(&entry.value).map_err(unreadable)?);
         }
@@ -135,7 +137,26 @@ impl History {
     /// # Errors
     /// [`HistoryError`].
     pub async fn write(&self, value: &[u8], expected: u64) -> Result<u64, HistoryError> {
-        self.commit(Put::set(&self.key, value).keeping().expecting(expected)).await
+        self.commit(Put::set(&self.recorder.key, value).keeping().expecting(expected)).await
+    }
+
+    /// For the servers: reads what `put` would erase, in one round trip. It takes the size of a whole value from `room`,
+    /// and only lists one for which that is too small.
+    ///
+    /// `None` if it erases nothing, or if the key is not at the version that it expects. The commit is then refused,
+    /// or is a repetition. A put that expects no version is never recorded: making it conditional would skip the
+    /// check of its token.
+    ///
+    /// # Errors
+    /// Any error of a read.
+    #[doc(hidden)]
+    pub async fn prepare(
+        &self,
+        put: &Put<'_>,
+        passage: Option<Passage<'_>>,
+        room: &AtomicUsize,
+    ) -> Result<Option<PendingRecord>, StoreError> {
+        self.recorder.prepare(put, passage, room).await
     }
 
     /// Like [`write`](Self::write), with the recorded value of `version`. If that had an expiry, it gets the time
@@ -146,7 +167,7 @@ impl History {
     pub async fn restore(&self, version: u64, expected: u64) -> Result<u64, HistoryError> {
         let (value, ttl) = self.value_at(version).await?;
         let expiry = ttl.map_or(Expiry::Never, Expiry::After);
-        self.commit(Put::set(&self.key, &value).keeping().expiry(expiry).expecting(expected)).await
+        self.commit(Put::set(&self.recorder.key, &value).keeping().expiry(expiry).expecting(expected)).await
     }
 
     /// For the HTTP server: the recorded value of this version, and the time that it had left.
@@ -187,7 +208,7 @@ impl History {
     /// [`StoreError`]. Repeating the call is safe.
     #[doc(hidden)]
     pub async fn erase_before(&self, version: u64) -> Result<(), StoreError> {
-        let store = self.memory.store();
+        let store = self.recorder.memory.store();
         if !store.capabilities().transactions {
             return Ok(());
         }
@@ -205,7 +226,7 @@ impl History {
             // A slot that has changed since the listing holds a later record, or none.
             while !puts.is_empty()
                 && let Committed::Conflict { index, .. } =
-                    store.commit(&puts, self.memory.new_operation()).await?
+                    store.commit(&puts, self.recorder.memory.new_operation()).await?
             {
                 let _ = puts.swap_remove(index);
             }
@@ -217,7 +238,7 @@ impl History {
     }
 
     async fn current_version(&self) -> Result<u64, StoreError> {
-        match self.memory.store().read(&self.key, None).await? {
+        match self.recorder.memory.store().read(&self.recorder.key, None).await? {
             Read::Value { version, .. } | Read::Missing { version } => Ok(version),
             Read::Fenced { .. } => unreachable!("the read has no fence"),
         }
@@ -225,24 +246,24 @@ impl History {
 
     /// One page of the stored entries, and the cursor of the next.
     async fn entries(&self, after: Option<&str>) -> Result<(Vec<Entry>, Option<String>), StoreError> {
-        let prefix = slots::prefix_of(checked_key(&self.key)?);
+        let prefix = slots::prefix_of(checked_key(&self.recorder.key)?);
         let mut query = Query::prefix(&prefix).limit(1000).max_bytes(PAGE_BYTES);
         query.after = after.map(|after| format!("{prefix}{after}"));
-        let page = self.memory.store().search(&query).await?;
+        let page = self.recorder.memory.store().search(&query).await?;
         let last = if page.more { page.entries.last() } else { None };
         let next = last.map(|last| last.key[prefix.len()..].to_owned());
         Ok((page.entries, next))
     }
 
     async fn commit(&self, put: Put<'_>) -> Result<u64, HistoryError> {
-        let store = self.memory.store();
+        let store = self.recorder.memory.store();
         if !store.capabilities().transactions {
             return Err(unsupported(store.name(), "a history needs a store with transactions").into());
         }
         let pending = self.prepare(&put, None, &usize::MAX.into()).await?;
         let mut puts = vec![put];
         puts.extend(pending.iter().flat_map(PendingRecord::puts));
-        match store.commit(&puts, self.memory.new_operation()).await? {
+        match store.commit(&puts, self.recorder.memory.new_operation()).await? {
             Committed::Applied { versions, .. } => Ok(versions[0]),
             Committed::Conflict { version, .. } => Err(HistoryError::Conflict { version }),
             refusal => unreachable!("the puts have no fence, and do not yield: {refusal:?}"),

@@ -6,11 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::try_join;
 
 use super::super::json::{from_json, to_json};
-use super::History;
 use super::record::{Erased, HistoryRecord};
 use super::slots::{Counts, LARGE_BYTES, counts_key};
 use crate::memory::store::error::invalid;
-use crate::memory::{Action, Entry, Expiry, Fetch, MAX_VALUE_BYTES, Put, Read, StoreError};
+use crate::memory::{Action, Entry, Expiry, Fetch, MAX_VALUE_BYTES, Put, Read, SharedMemory, StoreError};
 
 /// Leaves room for the header of a record, even if every character of its names is escaped.
 const MAX_RECORDED_BYTES: usize = MAX_VALUE_BYTES - 4096;
@@ -44,18 +43,18 @@ impl PendingRecord {
     }
 }
 
-impl History {
-    /// For the servers: reads what `put` would erase, in one round trip. It takes the size of a whole value from `room`,
-    /// and only lists one for which that is too small.
-    ///
-    /// `None` if it erases nothing, or if the key is not at the version that it expects. The commit is then refused,
-    /// or is a repetition. A put that expects no version is never recorded: making it conditional would skip the
-    /// check of its token.
-    ///
-    /// # Errors
-    /// Any error of a read.
-    #[doc(hidden)]
-    pub async fn prepare(
+/// Makes the records of one writer of one key.
+#[derive(Clone, Debug)]
+pub(super) struct Recorder {
+    pub(super) memory: SharedMemory,
+    pub(super) key: String,
+    pub(super) period: Duration,
+    pub(super) client: String,
+    pub(super) agent: String,
+}
+
+impl Recorder {
+    pub(super) async fn prepare(
         &self,
         put: &Put<'_>,
         passage: Option<Passage<'_>>,

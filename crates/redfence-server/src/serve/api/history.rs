@@ -16,8 +16,7 @@ use crate::serve::blob::Blob;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{ServerState, StateExtractor};
 use crate::service::client::Client;
-use crate::service::content::Content;
-use crate::service::history::Kept;
+use crate::service::content::{Content, Kept};
 use crate::service::keys::checked_client_key;
 use crate::service::versions::without_effect;
 
