@@ -142,7 +142,7 @@ impl WaitPhase {
                     }
                     Err(Fault::Failed) => {
                         self.unavailable = true;
-                        self.renew_at = Some(now + self.keep_alive.retry_delay(config));
+                        self.renew_at = Some(self.keep_alive.retry_at(config, sent_at));
                     }
                     Err(Fault::Gone) => return fail(config, AcquireFailure::PlaceLost, out),
                 }

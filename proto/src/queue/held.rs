@@ -113,7 +113,7 @@ impl HeldPhase {
                 self.renewal_sent_at = None;
                 match reply {
                     Ok(()) => self.renewed(config, now, sent_at, out),
-                    Err(Fault::Failed) => self.not_renewed(config, now, sent_at, out),
+                    Err(Fault::Failed) => self.not_renewed(config, sent_at, out),
                     Err(Fault::Gone) => return self.lose(config, now, LostReason::QuorumGone, out),
                 }
             }
@@ -131,9 +131,9 @@ impl HeldPhase {
     }
 
     /// Reports a failed keep-alive, and schedules an early retry.
-    fn not_renewed(&mut self, config: &Config, now: Timestamp, sent_at: Timestamp, out: &mut Vec<Output>) {
+    fn not_renewed(&mut self, config: &Config, sent_at: Timestamp, out: &mut Vec<Output>) {
         let is_automatic = config.extend.is_some();
-        self.renew_at = if is_automatic { Some(now + self.keep_alive.retry_delay(config)) } else { None };
+        self.renew_at = if is_automatic { Some(self.keep_alive.retry_at(config, sent_at)) } else { None };
         self.settle_extend_request(sent_at);
         out.push(Output::Event(Event::NotExtended { asked: sent_at, reason: ExtendFailure::Unavailable }));
     }

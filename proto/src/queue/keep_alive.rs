@@ -28,9 +28,9 @@ impl KeepAlive {
         self.sent_at + self.granted
     }
 
-    /// The pause after a renewal that failed.
-    pub(super) fn retry_delay(self, config: &Config) -> Duration {
-        (self.validity(config) / 12).max(Duration::from_millis(20))
+    /// When to repeat a failed renewal that was sent at `sent_at`. The wait for its reply counts towards the pause.
+    pub(super) fn retry_at(self, config: &Config, sent_at: Timestamp) -> Timestamp {
+        sent_at + (self.validity(config) / 12).max(Duration::from_millis(20))
     }
 
     /// Records that the service has confirmed the keep-alive of `sent_at`.

@@ -19,8 +19,6 @@ const TTL: Duration = Duration::from_secs(30);
 const HOLD: Duration = Duration::from_secs(70);
 const BREAKAGE_AT: Duration = Duration::from_secs(28);
 const HOLDERS: usize = 20;
-/// The delay that `docs/connections.md` allows together with a reconnection.
-const DELAY_WITH_FAILURE: Duration = Duration::from_secs(1);
 
 /// Keeps one lease for `HOLD`, and ends it. The error describes its loss.
 type Holder = LocalBoxFuture<'static, Result<(), String>>;
@@ -88,14 +86,19 @@ async fn holders_outlast_slow_replies_and_silent_connections(kind: BackendKind) 
 #[live(on = BackendKind::except(&[PostgresStore]), within = HOLD * 2)]
 #[ignore = "long"]
 async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: BackendKind) {
-    let abandon_after_a_reply = async |deployment: &Deployment| {
-        let requests = || deployment.proxies().map(Proxy::carried).sum::<usize>();
-        let before = requests();
-        eventually(TTL, || requests() > before).await;
-        sleep(DELAY_WITH_FAILURE * 3 / 2).await;
-        deployment.proxies().for_each(Proxy::abandon);
+    let delay = delay(kind);
+    let hold = |half_delays: u32| {
+        let abandon = async move |deployment: &Deployment| {
+            let requests = || deployment.proxies().map(Proxy::carried).sum::<usize>();
+            let before = requests();
+            eventually(TTL, || requests() > before).await;
+            sleep(delay * half_delays / 2).await;
+            eprintln!("silent after {half_delays} half delays");
+            deployment.proxies().for_each(Proxy::abandon);
+        };
+        hold_while_slow(kind, delay, abandon)
     };
-    hold_while_slow(kind, DELAY_WITH_FAILURE, abandon_after_a_reply).await;
+    hold(std::env::var("MOMENT").map_or(3, |moment| moment.parse().unwrap())).await;
 }
 
 #[live(on = [BackendKind::RedisStore])]

@@ -157,7 +157,7 @@ impl NodePipeline {
             };
             let answers = try_join_all(replies.map(conclude).collect::<Vec<_>>()).await?.concat();
             let answers = self.validate(&connection, answers).await?;
-            Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
+            Box::pin(self.replicated(connection, answers)).await
         };
         node.link.with_patience(self.patience, send).await
     }
@@ -220,10 +220,16 @@ impl NodePipeline {
 
     /// Waits for the node's replicas, and voids the answers if that fails. A grant, an extension, a check or
     /// a tombstone counts only if it would survive a failover, or is known to precede any failover (`R19`).
-    async fn replicated(&self, connection: Connection, mut answers: Vec<Answer>) -> Vec<Answer> {
-        let Some(replicas) = connection.replicas() else { return answers };
+    ///
+    /// An extension fails instead if its connection has died meanwhile, so that it is resent.
+    async fn replicated(
+        &self,
+        connection: Connection,
+        mut answers: Vec<Answer>,
+    ) -> Result<Vec<Answer>, Fault> {
+        let Some(replicas) = connection.replicas() else { return Ok(answers) };
         if !answers.iter().any(counts) {
-            return answers;
+            return Ok(answers);
         }
         // An extension that found a longer TTL wrote nothing. Another connection wrote that TTL, and `WAIT`
         // covers only this connection's writes and what precedes them, so a dummy write is needed.
@@ -247,9 +253,15 @@ impl NodePipeline {
             replicas.acknowledge(&mut connection.clone()).await
         };
         if let Err(error) = acknowledged.await {
+            if self.pipeline.first().is_extension()
+                && matches!(error, NodeError::NoAnswer(_))
+                && connection.has_ended()
+            {
+                return Err(error.into());
+            }
             void(&mut answers, &error);
         }
-        answers
+        Ok(answers)
     }
 
     /// Notes what the answers say about the node.

@@ -137,6 +137,11 @@ impl Connection {
         &self.0.activity
     }
 
+    /// When the oldest request without a reply was queued.
+    pub(super) fn oldest_unanswered(&self) -> Option<Timestamp> {
+        Some(self.queue().waiting.front()?.since)
+    }
+
     pub(crate) fn peer(&self) -> &Peer {
         &self.0.peer
     }

@@ -195,22 +195,25 @@ impl Link {
             _ => stall,
         };
         let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
-        let started = self.opener().clock.now();
+        let clock = &self.opener().clock;
+        let started = clock.now();
         let silence = async {
             let Some((connection, _)) = &reused else { return pending().await };
+            if is_patient && !may_block {
+                // A handshake may precede the request, and the connection can die after its reply.
+                let mut left = limit;
+                while !left.is_zero() {
+                    tokio::time::sleep(left).await;
+                    let now = clock.now();
+                    left = (connection.oldest_unanswered().unwrap_or(now) + limit).since(now);
+                }
+                return;
+            }
             // On a busy connection, a reply to an earlier request does not show that it is still alive.
-            let mut answered = if is_idle { connection.activity().latest() } else { started };
-            loop {
-                tokio::time::sleep(limit).await;
-                let latest = connection.activity().latest();
-                if latest <= answered {
-                    return;
-                }
-                if !is_patient || may_block {
-                    return pending().await;
-                }
-                // That reply may have been to the handshake, and the connection can still die.
-                answered = latest;
+            let answered = if is_idle { connection.activity().latest() } else { started };
+            tokio::time::sleep(limit).await;
+            if connection.activity().latest() > answered {
+                pending().await
             }
         };
         let is_dead = |fault: &Fault| fault.is_broken() || (is_patient && fault.is_timeout());
