@@ -295,6 +295,8 @@ mod list {
             TombstoneNotCopied "tombstone-not-copied";
             /// A bootstrap sets no quarantine.
             NoQuarantine "no-quarantine";
+            /// A bootstrap of empty nodes ignores a connected holder.
+            NoRollCall "no-roll-call";
             /// A rejoin does not copy the quarantine.
             QuarantineNotCopied "quarantine-not-copied";
             /// A confirm counts at a node that did not grant the key in the same epoch.

@@ -24,6 +24,11 @@ impl Backend {
         Ok(self.redlock("initializing or rejoining nodes")?.joins.run_manually(join_options, step).await)
     }
 
+    /// While the result lives, a roll call finds this client.
+    pub(crate) fn presence(&self) -> Option<Box<dyn Send + Sync>> {
+        Some(Box::new(self.as_redlock()?.presence.add()))
+    }
+
     pub(crate) async fn monitor(&self) {
         if let Some(redlock) = self.as_redlock() {
             redlock.restart_monitor.watch().await;

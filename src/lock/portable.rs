@@ -46,6 +46,8 @@ pub struct PortableLease {
     /// The lease of the guard that this one was made from. The next waiter of this process waits for its end, instead
     /// of making an attempt that must fail.
     followed: Option<Lease>,
+    /// Only the process that acquired the lease answers roll calls for it, until its end.
+    presence: Mutex<Option<Box<dyn Send + Sync>>>,
     #[cfg(feature = "metrics")]
     hold: Option<crate::metrics::Hold>,
 }
@@ -88,6 +90,7 @@ impl DistributedLock {
                 unanswered: AtomicBool::new(false),
                 label: Mutex::default(),
                 followed: None,
+                presence: Mutex::new(None),
                 #[cfg(feature = "metrics")]
                 hold: None,
             }),
@@ -120,6 +123,7 @@ impl PortableLease {
             guard.lease().lose(LostReason::Released);
             followed = None;
         }
+        let presence = locks.inner.backend.presence();
         let lease = guard.keep();
         let clock = locks.inner.backend.clock();
         let label = label.map(|text| {
@@ -140,6 +144,7 @@ impl PortableLease {
             unanswered: AtomicBool::new(false),
             label: Mutex::new(label),
             followed,
+            presence: Mutex::new(presence),
             #[cfg(feature = "metrics")]
             hold: Some(crate::metrics::Hold::new(
                 locks.backend_name(),
@@ -303,6 +308,7 @@ impl PortableLease {
     /// Reports the end of the lease to the log and the metrics. The caller says why, because on etcd a loss
     /// cannot be told from a release by another process. Without this call, the lease is counted as kept.
     pub fn record_end(&self, reason: LostReason) {
+        *self.presence.lock() = None;
         if reason != LostReason::Released {
             let window = self.age().min(self.ttl.as_duration());
             let cause = match reason {

@@ -15,6 +15,7 @@
 //!
 //! Where no quorum votes, a *bootstrap* claims all nodes and gives each the entries of all. Leases that
 //! every node lost cannot be copied, so it also sets a *quarantine*, during which only new locks are refused.
+//! If nobody remembers a TTL, as after `FLUSHALL` on every node, the bootstrap [waits](Rejoin::calls_roll) for connected holders instead.
 //!
 //! `join` decides the claims, raises and admissions, `transfer` what is copied, `roster` which servers belong
 //! to the cluster, and `lineage` when voters need no new epoch.
@@ -76,6 +77,12 @@ pub const DEFAULT_CAP: Ttl = Ttl::from_millis(30_000).expect("within the bounds 
 /// The longest time between two probes.
 pub const POLL: Duration = Duration::from_millis(500);
 
+/// The shortest pause after a roll call that somebody has received. A client without a lease unsubscribes meanwhile.
+const ROLL_CALL_PAUSE: Duration = Duration::from_millis(20);
+
+/// Until then, a subscriber may be a client that has just released its last lease, so callers keep waiting.
+const ROLL_CALL_GRACE: Duration = Duration::from_millis(200);
+
 /// After this many pauses and round trips without progress, another client's rejoin is presumed dead.
 const TAKEOVER_PAUSES: u32 = 4;
 
@@ -103,6 +110,10 @@ pub struct Rejoin<const MAX: usize = MAX_NODES> {
     catch_up_epoch: Option<u64>,
     /// The lineage to send with the current raises or admissions.
     lineage: Option<Lineage>,
+    /// Whether the roll call of the latest probe has reached a client.
+    has_found_holder: bool,
+    /// When this run began to wait for such a client.
+    awaits_holder_since: Option<Timestamp>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -139,6 +150,8 @@ impl<const MAX: usize> Rejoin<MAX> {
             has_revoked: false,
             catch_up_epoch: None,
             lineage: None,
+            has_found_holder: false,
+            awaits_holder_since: None,
         };
         let step = rejoin.probe(now, all);
         (rejoin, step)
@@ -194,6 +207,21 @@ impl<const MAX: usize> Rejoin<MAX> {
         {
             histories.insert(node, history);
         }
+    }
+
+    /// Whether the host must send a *roll call* with each current probe: a message on the channel to which a client
+    /// subscribes while it holds a lease. A subscription outlasts the loss of a running server's data.
+    ///
+    /// It can only delay a bootstrap, and only one that would set no quarantine.
+    pub fn calls_roll(&self) -> bool {
+        let settings = &self.survey.settings;
+        let is_first_probe = self.join.is_none() && matches!(self.phase, Phase::Probing { .. });
+        is_first_probe && settings.quarantine(settings.remembered) == 0
+    }
+
+    /// Reports that a node's roll call has reached a client. Call it before [`handle`](Self::handle).
+    pub fn note_holder(&mut self) {
+        self.has_found_holder |= self.calls_roll() && !mutated!(self.plan().mutants, NoRollCall);
     }
 
     /// Supplies the wall clock in microseconds, and the largest token that this client has seen. Call it
@@ -355,7 +383,23 @@ impl<const MAX: usize> Rejoin<MAX> {
                 None => None,
             };
         }
-        self.wait_for_other_rejoin(now, round_trip)
+        self.wait_for_holder(now).or_else(|| self.wait_for_other_rejoin(now, round_trip))
+    }
+
+    /// A pause, if the nodes look unused although a client holds a lease. It lasts at most the longest quarantine.
+    fn wait_for_holder(&mut self, now: Timestamp) -> Option<Step> {
+        if !self.has_found_holder || !self.survey.starts_unguarded() {
+            return None;
+        }
+        let waited = now.since(*self.awaits_holder_since.get_or_insert(now));
+        let left = self.survey.settings.cap.as_duration().saturating_sub(waited);
+        if left.is_zero() {
+            return None;
+        }
+        if waited >= ROLL_CALL_GRACE {
+            self.survey.holder_wait = left;
+        }
+        Some(self.wait(now + waited.clamp(ROLL_CALL_PAUSE, POLL).min(left)))
     }
 
     /// A pause, if another client's rejoin seems to be making progress. `None` lets this run take over.
@@ -457,6 +501,7 @@ impl<const MAX: usize> Rejoin<MAX> {
     fn probe(&mut self, now: Timestamp, nodes: NodeSet) -> Step {
         let probes = vec![None; self.survey.probes.len()];
         self.lineage = None;
+        self.has_found_holder = false;
         self.phase =
             Phase::Probing { probes, histories: BTreeMap::new(), nodes, start: now, round_trip: None };
         self.send_to(nodes)

@@ -37,6 +37,8 @@ pub struct Survey {
     pub(super) histories: BTreeMap<NodeId, History>,
     /// For each server that may have a successor, the command that revokes its vote.
     pub(super) revocations: Commands,
+    /// For how long the bootstrap may still wait for a holder that a roll call has found.
+    pub(super) holder_wait: Duration,
 }
 
 /// One command for each of some nodes.
@@ -60,7 +62,9 @@ impl Survey {
         if mutated!(settings.plan.mutants, ReplacedNodeRaised) {
             roster.replaced = NodeSet::EMPTY;
         }
-        let mut survey = Self { settings, probes, roster, histories, revocations: Commands::new() };
+        let revocations = Commands::new();
+        let mut survey =
+            Self { settings, probes, roster, histories, revocations, holder_wait: Duration::ZERO };
         survey.exclude_old_servers(same_process);
         survey
     }
@@ -121,7 +125,7 @@ impl Survey {
         }
         match self.outcome_without_changes() {
             Some(outcome) => Availability::Blocked(outcome),
-            None => Availability::Recovering(self.next_quarantine()),
+            None => Availability::Recovering(self.next_quarantine().max(self.holder_wait)),
         }
     }
 
@@ -165,6 +169,12 @@ impl Survey {
             Some(_) => (probe.quarantine > 0).then(|| Duration::from_millis(probe.quarantine)),
             None => Some(self.next_quarantine()),
         }
+    }
+
+    /// Whether a bootstrap would follow, after which locks are granted at once.
+    pub(super) fn starts_unguarded(&self) -> bool {
+        let is_bootstrap = !self.settings.quorum.is_reached_by(self.voters().len());
+        is_bootstrap && self.next_quarantine().is_zero() && self.outcome_without_changes().is_none()
     }
 
     /// The quarantine that a node would have after a rejoin.

@@ -42,11 +42,14 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
             has_revoked,
             catch_up_epoch,
             lineage,
+            has_found_holder,
+            awaits_holder_since,
         } = self;
         let Settings { quorum, plan, cap, remembered, exact_floor, places: _, previous, stragglers: _ } =
             &survey.settings;
         (quorum, plan, cap, remembered, exact_floor, previous, floor, other_rejoins, copied_quarantine)
             .hash(state);
+        (has_found_holder, awaits_holder_since).hash(state);
         survey.roster.hash_shared(state);
         (core::mem::discriminant(phase), join.is_some(), has_revoked, catch_up_epoch, lineage).hash(state);
         if let Some(join) = join {

@@ -294,3 +294,37 @@ async fn an_acl_without_other_keys_scan_or_time_still_recovers() {
         assert!(nodes[0].votes(), "{rules}: {joined:?}");
     }
 }
+
+#[live]
+async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
+    for is_portable in [false, true] {
+        let nodes = volatile_nodes();
+        let flush = || nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
+        let subscribers = || nodes[0].ask::<(String, u64)>(&["PUBSUB", "NUMSUB", "redfence:holders:0"]).1;
+        let holder = client(&nodes);
+        let request = holder.lock(NAME).ttl(DAY);
+        let lease: Box<dyn Send> = match is_portable {
+            true => Box::new(request.acquire_portable().await.expect("free")),
+            false => Box::new(request.auto_extend(false).acquire().await.expect("free")),
+        };
+        eventually(SHORT_DEADLINE, || subscribers() == 1).await;
+        flush();
+        let newcomer = builder(nodes.urls()).max_rejoin_wait(DAY).build().expect("a lock");
+        let error = newcomer.try_acquire(NAME).await.expect_err("the lease is valid");
+        let availability = error.report().and_then(|report| report.availability());
+        assert!(matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY / 2), "{error}");
+
+        drop((lease, holder));
+        eventually(SHORT_DEADLINE, || subscribers() == 0).await;
+        flush();
+        let guard = newcomer.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("nobody holds it");
+        guard.release().await;
+        flush();
+        client(&nodes)
+            .acquire_timeout(NAME, SHORT_DEADLINE)
+            .await
+            .expect("an idle client is no holder")
+            .release()
+            .await;
+    }
+}

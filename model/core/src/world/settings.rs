@@ -90,8 +90,10 @@ pub struct Settings {
     pub page: u8,
     /// The longest quarantine, ticks; 0: the default, which is above every TTL here.
     pub cap: u8,
-    /// Any number of nodes may be without their data at once. Joiners then know the TTL.
+    /// Any number of nodes may be without their data at once. Joiners then know the TTL, unless they call the roll.
     pub total_loss: bool,
+    /// Joiners have never seen the nodes, and their roll calls reach every client whose lease is valid.
+    pub roll_call: bool,
     /// Joiners track the nodes' seats. Seats distinguish the nodes, so symmetry reduction must be disabled
     /// with [`plain`](Self::plain).
     pub roster: bool,
@@ -281,6 +283,7 @@ impl Settings {
         page: 0,
         cap: 0,
         total_loss: false,
+        roll_call: false,
         roster: false,
         late_wake: false,
         takeovers: false,

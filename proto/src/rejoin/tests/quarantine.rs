@@ -77,3 +77,32 @@ fn the_next_rejoin_waits_out_the_quarantine_and_changes_nothing() {
     assert!((0..3).all(|node| cluster.only_probed(node)));
     assert!(matches!(cluster.grant(2, B, 9), Reply::Vote(_)));
 }
+
+/// The milliseconds until empty nodes are claimed, if a roll call reaches a holder for this long.
+fn wait_for_holder(holds_ms: u64, remembered: u64) -> u64 {
+    let mut cluster = Cluster::empty(3);
+    cluster.settings.remembered = remembered;
+    let mut pump = Pump::<5>::new(cluster.settings.clone(), cluster.now);
+    let mut waited = 0;
+    loop {
+        if waited < holds_ms {
+            pump.rejoin.note_holder();
+        }
+        pump.exchange(|node, command| cluster.respond(node, command));
+        if !matches!(pump.step, Step::Wait(_)) {
+            return waited;
+        }
+        let is_reported = pump.rejoin.survey().availability() != Availability::Recovering(Duration::ZERO);
+        assert_eq!(is_reported, waited >= 200);
+        waited += pump.wake();
+    }
+}
+
+#[test]
+fn empty_nodes_wait_for_a_connected_holder_up_to_the_cap_unless_they_get_a_quarantine() {
+    assert_eq!(wait_for_holder(0, 0), 0);
+    assert_eq!(wait_for_holder(1, 0), 20);
+    assert!((3_000..=3_500).contains(&wait_for_holder(3_000, 0)));
+    assert_eq!(wait_for_holder(u64::MAX, 0), DEFAULT_CAP.as_millis());
+    assert_eq!(wait_for_holder(u64::MAX, 700), 0);
+}

@@ -7,6 +7,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::drivers::Drivers;
 use super::open_releases::OpenReleases;
+use super::presence::Presence;
 use super::restart_monitor::RestartMonitor;
 use crate::backend::redlock::nodes::Cluster;
 use crate::backend::redlock::recovery::Joins;
@@ -24,6 +25,7 @@ pub(crate) struct Redlock {
     pub(crate) joins: Arc<Joins>,
     pub(crate) contention: Mutex<Contention>,
     pub(crate) restart_monitor: Arc<RestartMonitor>,
+    pub(crate) presence: Arc<Presence>,
     pub(super) drivers: Arc<Drivers>,
     pub(super) releases: Arc<PendingReleases>,
     pub(super) open_releases: Arc<OpenReleases>,
@@ -37,6 +39,7 @@ impl Redlock {
         let restart_monitor = RestartMonitor::new(Arc::clone(&joins), Arc::clone(&drivers));
         Self {
             _stops_joins: stop.drop_guard(),
+            presence: Presence::new(Arc::clone(&cluster)),
             cluster,
             joins,
             contention: Mutex::default(),

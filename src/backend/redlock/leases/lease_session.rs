@@ -13,6 +13,7 @@ use tracing::Span;
 use super::client::Redlock;
 use super::exchange::Exchange;
 use super::holder_label::HolderLabel;
+use super::presence::{Presence, PresenceGuard};
 use super::restart_monitor::{MonitorGuard, RestartMonitor};
 use super::table::{Outbox, SessionHandler, SessionInput};
 use crate::backend::AcquireOptions;
@@ -43,6 +44,7 @@ pub(super) type AttemptResult = Result<Lease, AttemptFailure>;
 
 pub(super) struct LeaseSession {
     restart_monitor: Arc<RestartMonitor>,
+    presence: Arc<Presence>,
     lock_name: String,
     /// The requested TTL, and whether the lease still has a shorter initial one.
     ttl: Ttl,
@@ -54,8 +56,8 @@ pub(super) struct LeaseSession {
     rejoin_signs: Signs,
     attempt: Attempt,
     lease: Option<DriverLease>,
-    /// Keeps the restart monitor running while the lease is held.
-    monitored: Option<MonitorGuard>,
+    /// Keeps the restart monitor running, and the client subscribed, while the lease is held.
+    monitored: Option<(MonitorGuard, PresenceGuard)>,
     extensions: Extensions,
     /// Receives the report of the release, if the caller awaits it.
     release_sender: Option<oneshot::Sender<ReleaseReport>>,
@@ -153,7 +155,7 @@ impl SessionHandler for LeaseSession {
 
 impl LeaseSession {
     pub(super) fn new(
-        Redlock { cluster, restart_monitor, .. }: &Redlock,
+        Redlock { cluster, restart_monitor, presence, .. }: &Redlock,
         options @ AcquireOptions { lock_name, ttl, initial_ttl, .. }: &AcquireOptions,
         precedence: &Precedence,
         config: Config,
@@ -177,6 +179,7 @@ impl LeaseSession {
             current_span: CurrentSpan::new(spans::attempt(lock_name, owner)),
             _tracked: cluster.tasks.token(),
             restart_monitor: Arc::clone(restart_monitor),
+            presence: Arc::clone(presence),
             lock_name: lock_name.clone(),
             ttl: *ttl,
             has_initial_ttl: initial_ttl.is_some(),
@@ -485,7 +488,7 @@ impl LeaseSession {
         let lease =
             Lease::new(lock_name.to_owned(), owner, token, valid_until, max_hold_end, Arc::clone(clock));
         self.lease = Some(DriverLease::new(lease.clone()));
-        self.monitored = Some(self.restart_monitor.add());
+        self.monitored = Some((self.restart_monitor.add(), self.presence.add()));
         self.current_span.end("acquired");
         self.finish_attempt(Ok(lease), outbox);
         self.label.acquired(&self.exchange, token, valid_until);

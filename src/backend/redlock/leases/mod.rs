@@ -14,6 +14,7 @@ mod holder_label;
 mod lease_session;
 mod open_releases;
 mod owner_session;
+mod presence;
 mod restart_monitor;
 mod table;
 mod try_once;

@@ -116,6 +116,17 @@ impl Node {
             .await?)
     }
 
+    /// The channel of roll calls. All databases of a server share their channels, so it has the number of this one.
+    pub(crate) fn holders_channel(&self) -> String {
+        let database = self.link.dialer().target.first().redis_settings().db();
+        self.context.layout.own(format_args!("{}{database}", super::notifications::HOLDERS))
+    }
+
+    /// Whether a message on that channel reaches any client. False if the node does not say.
+    pub(crate) async fn has_holders(&self) -> bool {
+        self.query::<u64>(("PUBLISH", self.holders_channel(), "")).await.is_ok_and(|receivers| receivers > 0)
+    }
+
     /// Reads these keys. One that cannot be read has an error as its value.
     pub(crate) async fn get(&self, keys: &[String]) -> Result<Vec<Value>, NodeError> {
         Ok(self

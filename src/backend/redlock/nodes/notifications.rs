@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redis::{PushInfo, PushKind, RedisError, Value};
+use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::counters::Counters;
@@ -21,6 +22,9 @@ use crate::proto::wait::waitlist::Notice;
 use crate::proto::wait::waitlist::scripts::CHANNEL_PREFIX;
 use crate::sync::Mutex;
 
+/// Follows `redfence:` in the name of the channel of roll calls.
+pub(super) const HOLDERS: &str = "holders:";
+
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
     state: Mutex<State>,
@@ -28,6 +32,7 @@ pub(crate) struct Notifications {
     listening: [AtomicU64; MAX_NODES],
     /// Keeps one waiter's UNSUBSCRIBE from overtaking another's SUBSCRIBE at a node.
     changing: [tokio::sync::Mutex<()>; MAX_NODES],
+    roll_calls: [Notify; MAX_NODES],
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +116,11 @@ impl Notifications {
         connection.query((if is_watched { "SUBSCRIBE" } else { "UNSUBSCRIBE" }, channel)).await
     }
 
+    /// Waits for a roll call at this node.
+    pub(crate) async fn roll_call(&self, node: NodeId) {
+        self.roll_calls[node.index()].notified().await;
+    }
+
     /// The connection to a node has ended, and its subscriptions with it.
     pub(crate) fn disconnected(&self, node: NodeId) {
         for (_, inputs) in self.state.lock().waiters.values() {
@@ -144,6 +154,8 @@ impl Notifications {
             && let Some((notice, serial, detail)) = read_notice(&message)
         {
             deliver(serial, Input::Notice(node, notice), detail);
+        } else if channel.starts_with(&layout.own(format_args!("{HOLDERS}"))) {
+            self.roll_calls[node.index()].notify_one();
         }
     }
 }

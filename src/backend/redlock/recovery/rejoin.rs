@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::Instrument;
 
@@ -227,15 +227,21 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
             let response = stand_in.map(|node| node.execute(&command, usize::MAX, cluster.settings.mutants));
             let lineage = rejoin.lineage();
             let reconnects = rejoin.reconnects();
+            let calls_roll = rejoin.calls_roll();
             open.push(async move {
-                match response {
-                    Some(response) => (id, Ok((response, None))),
-                    None => (id, execute(cluster, id, (command, lineage), round, reconnects).await),
+                if let Some(response) = response {
+                    return (id, (Ok((response, None)), false));
                 }
+                // Both share a round trip, so that the first use of the nodes takes no longer.
+                let executing = execute(cluster, id, (command, lineage), round, reconnects);
+                (id, join(executing, async { calls_roll && call_roll(cluster, id).await }).await)
             });
         }
         loop {
-            let (id, response) = open.next().await?;
+            let (id, (response, has_holder)) = open.next().await?;
+            if has_holder {
+                rejoin.note_holder();
+            }
             self.refused.remove(&id);
             let (response, history) = response.unwrap_or_else(|error| {
                 if is_refusal(&error) && matches!(step, Some(JoinStep::Raise(_))) {
@@ -258,6 +264,12 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
             }
         }
     }
+}
+
+async fn call_roll(cluster: &Cluster, id: NodeId) -> bool {
+    let node = &cluster.nodes[id.index()];
+    let own = Arc::clone(node);
+    cluster.with_timeout(node, async move { own.has_holders().await }).await.unwrap_or(false)
 }
 
 /// Whether the node answered with this error.

@@ -90,6 +90,9 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let at = usize::from(node);
         let Some(command) = self.state.joiners[joiner].call(at).cloned() else { return };
         let response = self.execute_joiner_command(at, &command);
+        if self.settings.roll_call && self.state.clients.iter().any(|client| client.in_validity()) {
+            self.state.joiners[joiner].note_holder();
+        }
         self.state.joiners[joiner].receive(self.settings, at, response);
     }
 

@@ -388,6 +388,13 @@ fn bootstraps() -> Vec<Scenario> {
     let data_kept = Settings { cap: 1, ticks: 1, ..faults(SEQUENTIAL_JOINS, Faults { restart: 1, ..WIPE }) };
     let lost =
         Settings { total_loss: true, ticks: 2, ..faults(SEQUENTIAL_JOINS, Faults { wipe: 2, ..NONE }) };
+    // A joiner that waits ends, so the second stands for the first after its pause.
+    let flushed = Settings {
+        roll_call: true,
+        joiners: TWO_JOINERS,
+        prefix: const { &[begin(A), Serve(A, ALL_NODES), wipe(0), wipe(1), wipe(2)] },
+        ..faults(lost, Faults { wipe: 3, ..NONE })
+    };
     let repeated_loss = Settings {
         joiners: THREE_JOINERS,
         prefix: const {
@@ -437,6 +444,19 @@ fn bootstraps() -> Vec<Scenario> {
             &[holds(NoFreeQuorum), reached(Quarantined)],
         ),
         caught_mutant("m-no-quarantine", "a bootstrap sets no quarantine", lost, (NoFreeQuorum, 20)),
+        scenario(
+            "r12-roll-call",
+            "every node is flushed under a holder: a client that never saw them waits until the lease has ended",
+            flushed,
+            209,
+            &[holds(NoFreeQuorum)],
+        ),
+        caught_mutant(
+            "m-no-roll-call",
+            "a bootstrap ignores a connected holder",
+            flushed,
+            (NoFreeQuorum, 21),
+        ),
         caught_mutant(
             "m-page-without-vote",
             "a node that has lost its data since the raise counts as a source",

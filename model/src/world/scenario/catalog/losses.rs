@@ -143,7 +143,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "r14-answered-heartbeat",
             "a heartbeat that has been answered meets the tombstone of another host's release, and removes no key",
             after_heartbeat,
-            1,
+            90,
             &[holds(TrueLoss), holds(Finality), reached(Ended)],
         ),
         scenario(
