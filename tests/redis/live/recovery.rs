@@ -303,9 +303,10 @@ async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
         let subscribers = || nodes[0].ask::<(String, u64)>(&["PUBSUB", "NUMSUB", "redfence:holders:0"]).1;
         let holder = client(&nodes);
         let request = holder.lock(NAME).ttl(DAY);
-        let lease: Box<dyn Send> = match is_portable {
-            true => Box::new(request.acquire_portable().await.expect("free")),
-            false => Box::new(request.auto_extend(false).acquire().await.expect("free")),
+        let lease: Box<dyn Send> = if is_portable {
+            Box::new(request.acquire_portable().await.expect("free"))
+        } else {
+            Box::new(request.auto_extend(false).acquire().await.expect("free"))
         };
         eventually(SHORT_DEADLINE, || subscribers() == 1).await;
         flush();

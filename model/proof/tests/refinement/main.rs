@@ -53,6 +53,7 @@ const SURVIVING_MUTANTS: &[(Mutant, &str)] = &[
     (Mutant::RefusalSettles, "a key may stay as long as it likes"),
     (Mutant::ResendIgnored, "a key may stay as long as it likes"),
     (Mutant::LostVoteIsRestart, "the rules assume that no bootstrap relies on a server with a successor"),
+    (Mutant::NoRollCall, "the rules assume that no lease outlasts a bootstrap of empty nodes"),
 ];
 
 fn rules() -> Rules {

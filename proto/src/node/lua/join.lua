@@ -6,8 +6,8 @@
 -- Returns {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan
 -- cursor}, each a text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an
 -- incarnation, INFO is denied.
--- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}. If the
--- server has a memory limit, it also appends that and the eviction policy to what the handshake found.
+-- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}. Unless
+-- the server reports a memory limit of 0, it also appends that and the eviction policy to what the handshake found.
 local step = ARGV[2]
 if step == 'claim' and not record.vote then
   set('claim', ARGV[3])
