@@ -33,6 +33,8 @@ pub(crate) struct Group {
     slot: usize,
     /// The members in the latest slot map. They keep discovery working if those in the URL fail.
     known_members: Mutex<Members>,
+    /// The primary that was found last.
+    last_primary: Mutex<Option<ConnectionAddr>>,
     pub(super) connections: Connections,
     /// Until when an extension may depend on the members' replies, in microseconds.
     patient_until: AtomicU64,
@@ -58,6 +60,7 @@ impl Group {
                 access,
                 slot,
                 known_members: Mutex::default(),
+                last_primary: Mutex::default(),
                 patient_until: AtomicU64::new(0),
             })
         })
@@ -118,6 +121,8 @@ impl Group {
             let dispute = match election.result() {
                 Ok(Elected { primary, detail, by_majority }) => {
                     *self.known_members.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
+                    *self.last_primary.lock().unwrap_or_else(PoisonError::into_inner) =
+                        Some(primary.address.clone());
                     let members = [&seeds, &detail.primaries, &detail.replicas];
                     self.connections.retain(|address| members.iter().any(|list| list.contains(address)));
                     let is_known = known.is_some_and(|known| election.are_one(known, primary));
@@ -141,9 +146,11 @@ impl Group {
         known: Option<&Server>,
         needs_replies: bool,
     ) -> NodeError {
+        let last_primary = self.last_primary.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let likely = last_primary.as_ref().filter(|_| known.is_none());
         let query = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
-                Topology::Sentinel => sentinel::query(&self.connections, &member, known).await,
+                Topology::Sentinel => sentinel::query(&self.connections, &member, known, likely).await,
                 _ => cluster::query(&self.connections, &member, self.slot)
                     .await
                     .map(|view| (String::new(), view)),

@@ -1,7 +1,9 @@
 //! Asks one Sentinel for the primary.
 
 use std::collections::HashMap;
+use std::pin::pin;
 
+use futures_util::future::{Either, OptionFuture, maybe_done, select};
 use redis::{ConnectionAddr, InfoDict, Role};
 
 use super::members::Connections;
@@ -15,13 +17,21 @@ type PrimaryState = HashMap<String, String>;
 /// The Sentinel's own ID, which may be empty, and its view.
 ///
 /// The client library's discovery is not used: it returns the old primary throughout a planned failover, and
-/// it has its own TLS verification.
+/// it has its own TLS verification. The `likely` primary is asked for its role meanwhile, which saves a reconnection
+/// several round trips.
 pub(super) async fn query(
     connections: &Connections,
     sentinel: &ConnectionAddr,
     known: Option<&Server>,
+    likely: Option<&ConnectionAddr>,
 ) -> Result<(String, View), NodeError> {
-    let (id, entry) = primary_state(connections, sentinel).await?;
+    let early_role = OptionFuture::from(likely.map(|address| is_primary(connections, address)));
+    let mut early_role = pin!(maybe_done(early_role));
+    let state = pin!(primary_state(connections, sentinel));
+    let (id, entry) = match select(state, early_role.as_mut()).await {
+        Either::Left((state, _)) => state?,
+        Either::Right(((), state)) => state.await?,
+    };
     let field = |name: &str| entry.get(name).map_or("", String::as_str);
     let address = connections.address(field("ip").to_owned(), field("port").parse().unwrap_or(0));
     let primary = Server { address: address.clone(), id: field("runid").to_owned() };
@@ -30,14 +40,22 @@ pub(super) async fn query(
     match field("flags") {
         flags if flags.contains("failover_in_progress") => return Ok((id, View::Replacing(primary))),
         flags if flags.contains("_down") => return Err(down()),
-        _ if known.is_some_and(|known| known.is(&primary)) => {}
-        _ => match is_primary(connections, &address).await {
-            Ok(true) => {}
-            Ok(false) => return Err(down()),
-            Err(error) => return Err(failure(format_args!("the primary {address}"), &error)),
-        },
+        _ if known.is_some_and(|known| known.is(&primary)) => {
+            return Ok((id, View::Primary(primary, Members::default())));
+        }
+        _ => {}
     }
-    Ok((id, View::Primary(primary, Members::default())))
+    let role = if likely == Some(&address) {
+        early_role.as_mut().await;
+        early_role.take_output().flatten().expect("the likely primary was asked")
+    } else {
+        is_primary(connections, &address).await
+    };
+    match role {
+        Ok(true) => Ok((id, View::Primary(primary, Members::default()))),
+        Ok(false) => Err(down()),
+        Err(error) => Err(failure(format_args!("the primary {address}"), &error)),
+    }
 }
 
 pub(super) async fn primary_state(
