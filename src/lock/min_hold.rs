@@ -91,6 +91,7 @@ impl MinHold {
             self.locks.monitor().await;
             std::future::pending().await
         };
+        let _presence = self.locks.inner.backend.presence();
         let clock = self.locks.clock();
         tokio::select! {
             biased;

@@ -331,7 +331,9 @@ impl PortableLease {
         sent: Timestamp,
         (status, report): (LeaseStatus, Report),
     ) -> Result<(), ExtendError> {
-        if status != LeaseStatus::Lost {
+        if status == LeaseStatus::Lost {
+            *self.presence.lock() = None;
+        } else {
             self.unanswered.store(status == LeaseStatus::Unknown, Ordering::Relaxed);
         }
         match status {

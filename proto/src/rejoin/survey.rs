@@ -134,6 +134,11 @@ impl Survey {
         self.settings.quorum.is_reached_by(self.main_epoch_voters().len())
     }
 
+    /// For how long the bootstrap may still wait for a connected holder, if it does.
+    pub fn holder_wait(&self) -> Option<Duration> {
+        (!self.holder_wait.is_zero()).then_some(self.holder_wait)
+    }
+
     /// Whether a node that responded has no vote, or is in another epoch than the rest.
     pub fn needs_rejoin(&self) -> bool {
         !self.outside_main_epoch().is_empty()

@@ -296,6 +296,17 @@ async fn an_acl_without_other_keys_scan_or_time_still_recovers() {
 }
 
 #[live]
+async fn a_subscriber_to_a_pattern_does_not_delay_the_first_use() {
+    let nodes = volatile_nodes();
+    nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
+    let monitor = redis::Client::open(nodes.urls()[0].as_str()).expect("a URL");
+    let mut monitor = monitor.get_async_pubsub().await.expect("a connection");
+    monitor.psubscribe("*").await.expect("a subscription");
+    let locks = builder(nodes.urls()).max_rejoin_wait(DAY).build().expect("a lock");
+    locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("nobody holds it").release().await;
+}
+
+#[live]
 async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
     for is_portable in [false, true] {
         let nodes = volatile_nodes();

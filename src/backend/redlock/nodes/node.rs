@@ -122,9 +122,16 @@ impl Node {
         self.context.layout.own(format_args!("{}{database}", super::notifications::HOLDERS))
     }
 
-    /// Whether a message on that channel reaches any client. False if the node does not say.
+    /// Whether a message on that channel reaches a client that has subscribed to it. False if the node does not say.
     pub(crate) async fn has_holders(&self) -> bool {
-        self.query::<u64>(("PUBLISH", self.holders_channel(), "")).await.is_ok_and(|receivers| receivers > 0)
+        let channel = self.holders_channel();
+        let receivers = self.query::<u64>(("PUBLISH", &channel, "")).await.unwrap_or(0);
+        if receivers == 0 {
+            return false;
+        }
+        // The receivers include monitors that have subscribed to a pattern. If the ACL denies this count, they all stay holders.
+        let subscribers = self.query::<(String, u64)>(("PUBSUB", "NUMSUB", &channel)).await;
+        !matches!(subscribers, Ok((_, 0)))
     }
 
     /// Reads these keys. One that cannot be read has an error as its value.

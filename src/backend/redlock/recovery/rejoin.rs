@@ -185,11 +185,11 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
         (self.on_seen)(Seen { availability, united: true, idle: false });
     }
 
-    /// The run gives way to another, or waits for a quarantine.
+    /// The run gives way to another, or waits for a quarantine or a holder.
     fn waiting(&mut self, survey: &Survey) {
         let all = self.cluster.quorum.all();
         let left = if survey.needs_rejoin() {
-            None
+            survey.holder_wait()
         } else {
             all.iter().filter_map(|node| survey.remaining(node)).max()
         };
