@@ -6,6 +6,7 @@ The rule is that of `memory::fallback` in the protocol crate.
 from __future__ import annotations
 
 import logging
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -133,6 +134,7 @@ class AsyncFallback:
         until = now() + wait
         at_once = self._misses % 2 == 1
         busy_names: list[str] = []
+        updater = weakref.ref(current_worker())
 
         def left() -> float:
             return max(0.0, until - now())
@@ -140,6 +142,8 @@ class AsyncFallback:
         async def take(name: str, wait: float, priority: Priority | None = None) -> None:
             lease = await update_lock(self._client, name, wait, leases, priority).acquire(expire_if_dropped=True)
             lease._ends_retries = False
+            # A helper may have waited for it, but a nested update must see that its caller holds it.
+            lease._tenure.worker = updater
             group.add(lease)
             self._limit.apply_to(lease)
 

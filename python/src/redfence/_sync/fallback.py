@@ -8,6 +8,7 @@ The rule is that of `memory::fallback` in the protocol crate.
 from __future__ import annotations
 
 import logging
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -135,6 +136,7 @@ class Fallback:
         until = now() + wait
         at_once = self._misses % 2 == 1
         busy_names: list[str] = []
+        updater = weakref.ref(current_worker())
 
         def left() -> float:
             return max(0.0, until - now())
@@ -142,6 +144,8 @@ class Fallback:
         def take(name: str, wait: float, priority: Priority | None = None) -> None:
             lease = update_lock(self._client, name, wait, leases, priority).acquire(expire_if_dropped=True)
             lease._ends_retries = False
+            # A helper may have waited for it, but a nested update must see that its caller holds it.
+            lease._tenure.worker = updater
             group.add(lease)
             self._limit.apply_to(lease)
 
