@@ -198,7 +198,9 @@ impl SmtWriter<'_> {
 
     /// Defines the assigned function in the state after the step.
     fn effect(&self, Assignment { symbol, indices, value }: &Assignment<'_>) -> Result<String, String> {
-        let (mut binder, mut condition, mut arguments) = (String::new(), String::new(), String::new());
+        let mut binder = String::new();
+        let mut condition = String::new();
+        let mut arguments = String::new();
         for (index, (argument, sort)) in indices.iter().zip(&symbol.arguments).enumerate() {
             let variable = match *argument {
                 Argument::Every(variable) => variable.to_owned(),
@@ -210,7 +212,8 @@ impl SmtWriter<'_> {
             binder += &format!("({variable} {sort})");
             arguments += &format!(" {variable}");
         }
-        let (name, mut body) = (&symbol.name, self.before(value)?);
+        let name = &symbol.name;
+        let mut body = self.before(value)?;
         if !condition.is_empty() {
             body = format!("(ite (and {condition}true) {body} ({name}{arguments}))");
         }

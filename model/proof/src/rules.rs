@@ -339,7 +339,8 @@ fn claim(terms: &[Term]) -> Option<Claim> {
 
 fn action(terms: &[Term]) -> Option<Action> {
     let [name, Term::Text(words), when, then] = terms else { return None };
-    let (("when", guards), ("then", effects)) = (when.call()?, then.call()?) else { return None };
+    let ("when", guards) = when.call()? else { return None };
+    let ("then", effects) = then.call()? else { return None };
     Some(Action {
         name: word(name)?,
         words: words.clone(),
@@ -350,7 +351,9 @@ fn action(terms: &[Term]) -> Option<Action> {
 
 fn edit(terms: &[Term], breaks: bool, goals: &[Claim]) -> Option<Edit> {
     let [name, Term::Text(words), entries @ ..] = terms else { return None };
-    let (mut changes, mut loses, mut violation) = (Vec::new(), None, None);
+    let mut changes = Vec::new();
+    let mut loses = None;
+    let mut violation = None;
     for entry in entries {
         match entry.call()? {
             ("loses", [part, about]) => loses = Some((word(part)?, word(about)?)),

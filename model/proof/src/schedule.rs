@@ -125,7 +125,8 @@ impl Execution<'_> {
     /// The new value of the assigned function at every point.
     fn effect(&self, Assignment { symbol, indices, value }: &Assignment<'_>) -> Result<Vec<String>, String> {
         let at = |point: Vec<String>| {
-            let (mut bindings, mut condition) = (Bindings::new(), String::new());
+            let mut bindings = Bindings::new();
+            let mut condition = String::new();
             for (argument, constant) in indices.iter().zip(&point) {
                 match *argument {
                     Argument::Every(variable) => drop(bindings.insert(variable.into(), constant.clone())),
@@ -134,7 +135,8 @@ impl Execution<'_> {
                     }
                 }
             }
-            let (new, old) = (self.write(value, &bindings)?, self.call(&symbol.name, &point));
+            let new = self.write(value, &bindings)?;
+            let old = self.call(&symbol.name, &point);
             Ok(format!("(ite (and true{condition}) {new} {old})"))
         };
         self.points(&symbol.arguments)?.into_iter().map(at).collect()
@@ -174,7 +176,9 @@ impl Execution<'_> {
         if let Some(value) = bindings.get(name) {
             return Ok(value.clone());
         }
-        if let ("all" | "some", [Term::List(variables), body]) = (name, terms) {
+        if matches!(name, "all" | "some")
+            && let [Term::List(variables), body] = terms
+        {
             let variables: Vec<_> = variables.iter().map(Term::to_string).collect();
             let sorts: Vec<_> =
                 variables.iter().map(|item| self.rules.sort_of(item)).collect::<Result<_, _>>()?;

@@ -26,7 +26,8 @@ impl Term {
                     1
                 }
                 ')' => {
-                    let list = open.pop().filter(|_| !open.is_empty());
+                    // The first list is the whole text, which no parenthesis closes.
+                    let list = if open.len() > 1 { open.pop() } else { None };
                     let list = list.ok_or_else(|| format!("a `)` too many before `{}`", first_line(rest)))?;
                     push(&mut open, Self::List(list));
                     1

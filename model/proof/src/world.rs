@@ -128,7 +128,8 @@ impl<'r> World<'r> {
         let variables: Vec<_> = indices.iter().filter_map(every).collect();
         let first = bindings.len();
         self.for_all(&variables, bindings, &mut |bindings| {
-            let (mut point, mut next) = (Vec::new(), first);
+            let mut point = Vec::new();
+            let mut next = first;
             for argument in indices {
                 point.push(match argument {
                     Argument::Every(_) => bindings[next].1,
@@ -185,7 +186,9 @@ impl<'r> World<'r> {
         if let Some(points) = self.state.get(name) {
             return Ok(points.get(arguments).copied().unwrap_or(0));
         }
-        if let ("member", [node, quorum]) = (name, arguments) {
+        if name == "member"
+            && let [node, quorum] = arguments
+        {
             return Ok(quorum >> node & 1);
         }
         let definition = self.rules.definitions.iter().find(|item| item.name == name);

@@ -43,7 +43,8 @@ fn the_wrong_variants_that_the_manual_names_exist() {
 #[test]
 fn the_manual_lists_every_limit_of_the_proofs() {
     let document = read("model/proof/README.md");
-    let (exclusion, seats) = (Rules::exclusion().unwrap(), Rules::seats().unwrap());
+    let exclusion = Rules::exclusion().unwrap();
+    let seats = Rules::seats().unwrap();
     let examples = exclusion.examples.iter().map(|(name, _)| name.as_str());
     let limits = examples
         .chain(seats.edits.iter().map(|edit| edit.name.as_str()))

@@ -218,7 +218,8 @@ impl Model for Redlock {
             Action::Read(id) => {
                 let client = &mut next.clients[id];
                 assert!(client.has_valid_lease(), "a session reports the end of its lease");
-                match next.store.read(client.token.filter(|_| self.is_fenced)) {
+                let token = if self.is_fenced { client.token } else { None };
+                match next.store.read(token) {
                     Read::Value { value, .. } => client.stage = Stage::Writing(value + 1),
                     _ => client.finish(Stage::Rejected),
                 }
@@ -226,7 +227,7 @@ impl Model for Redlock {
             Action::Write(id) => {
                 let client = &mut next.clients[id];
                 let Stage::Writing(value) = client.stage else { return None };
-                let token = client.token.filter(|_| self.is_fenced);
+                let token = if self.is_fenced { client.token } else { None };
                 // Only the token protects this write.
                 let expected_version = None;
                 match next.store.write(value, token, expected_version, memory::Operation(id as u128)) {

@@ -289,8 +289,8 @@ fn a_port_in_use_is_reported() {
 fn traces_from_files_have_pages_of_their_own() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/support/counterexamples");
     let file = |name: &str| format!("{folder}/{name}.json");
-    let (first, second) =
-        (file("s3-empty-restart-mutual-exclusion"), file("s10-pause-after-check-no-lost-update"));
+    let first = file("s3-empty-restart-mutual-exclusion");
+    let second = file("s10-pause-after-check-no-lost-update");
     let server = Server::with(&["--trace", &first, &second]);
     server
         .get("/file/1")

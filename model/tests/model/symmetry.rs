@@ -22,9 +22,11 @@ fn symmetric_and_plain_searches_agree() {
     for name in SMALL_SCENARIOS {
         let symmetric = scenario::find(name).expect("a scenario of that name");
         let plain = Scenario { settings: symmetric.settings.plain(), states: None, ..symmetric.clone() };
-        let (one, other) = (check(&symmetric), check(&plain));
+        let one = check(&symmetric);
+        let other = check(&plain);
         assert_eq!(one.found, other.found, "{name}");
-        let (nodes, clients) = (symmetric.settings.nodes as u64, symmetric.settings.clients as u64);
+        let nodes = symmetric.settings.nodes as u64;
+        let clients = symmetric.settings.clients as u64;
         let max = (1..=nodes).product::<u64>() * (1..=clients).product::<u64>();
         println!("{name}: {} states, {} without symmetry", one.states, other.states);
         assert!(one.states < other.states && other.states <= one.states * max, "{name}");
@@ -57,7 +59,8 @@ fn partial_order_reduction_changes_no_verdict() {
         let verdicts = |outcome: Outcome| {
             outcome.found.iter().map(|found| (found.property, found.verdict)).collect::<Vec<_>>()
         };
-        let (one, other) = (check(&reduced), check(&long));
+        let one = check(&reduced);
+        let other = check(&long);
         println!("{name} on two nodes: {} states, {} with every step", one.states, other.states);
         assert!(one.states < other.states, "{name}");
         assert_eq!(verdicts(one), verdicts(other), "{name}");
@@ -111,8 +114,10 @@ fn states_with_one_fingerprint_have_equivalent_successors() {
 fn compare_successors<const N: usize, const C: usize>(name: &str, world: &World<N, C>, max: usize) -> usize {
     let concrete = |state: &State<N, C>| State { symmetric: false, ..state.clone() }.fingerprint();
     let mut successor_sets: HashMap<u64, (State<N, C>, BTreeSet<u64>)> = HashMap::new();
-    let (mut seen, mut open) = (HashSet::new(), vec![world.start()]);
-    let (mut random, mut compared) = (42, 0);
+    let mut seen = HashSet::new();
+    let mut open = vec![world.start()];
+    let mut random = 42;
+    let mut compared = 0;
     while seen.len() < max && !open.is_empty() {
         let state = open.swap_remove(next_random(&mut random) % open.len());
         if !seen.insert(concrete(&state)) {
@@ -173,7 +178,9 @@ fn renumbered_paths_lead_to_states_with_one_fingerprint() {
     let mut random = 42u64;
     let mut seen = HashSet::new();
     for _ in 0..200 {
-        let (mut path, mut state, mut other) = (Vec::new(), world.start(), world.start());
+        let mut path = Vec::new();
+        let mut state = world.start();
+        let mut other = world.start();
         for _ in 0..40 {
             let mut actions = Vec::new();
             world.enabled(&state, &mut actions);

@@ -153,7 +153,8 @@ fn an_impossible_action_is_an_error_that_says_what_is_possible() {
 #[test]
 fn a_counterexample_cannot_be_completed_in_its_repair() {
     let (path, _) = shortest("s3-empty-restart", Property::MutualExclusion);
-    let (failure, repair) = (find_scenario("s3-empty-restart"), find_scenario("s3-empty-restart-repaired"));
+    let failure = find_scenario("s3-empty-restart");
+    let repair = find_scenario("s3-empty-restart-repaired");
     let followed = trace::follow(&failure, &path, &repair).expect("possible");
     assert!(followed.len() < path.len(), "the repaired world does not go along to the end");
     let trace = trace::record(&repair, &followed).expect("possible");
@@ -234,7 +235,8 @@ fn a_lease_expires_during_a_pause_and_its_client_sees_that_later() {
 
 #[test]
 fn a_fast_clock_shortens_only_a_key_that_the_step_sets() {
-    let (release, refusal) = ([0, 2, 7, 3], [0, 2, 6, 10, 10, 9]);
+    let release = [0, 2, 7, 3];
+    let refusal = [0, 2, 6, 10, 10, 9];
     for path in [&release[..], &refusal] {
         let sentence = last_sentence("fact8-drift-and-pause", path);
         assert!(sentence.ends_with("its fast clock has no effect here"), "{sentence}");

@@ -192,7 +192,8 @@ fn two_joiners_at_once_on_five_nodes_keep_the_order() {
         ..faults(Faults { wipe: 3, ..Faults::NONE })
     };
     let mut run = ScriptedRun::<5>::new(settings);
-    let (slow, quick) = (1, 0);
+    let slow = 1;
+    let quick = 0;
     run.step(Action::Wipe(4)).begin_join(slow).deliver_commands(slow, &[4]).probe_all(slow);
     run.step(Action::Wipe(4)).deliver_commands(slow, &[0]).begin(A).grant(0, A, 3).step(Action::Wipe(0));
     run.begin_join(quick)
@@ -222,7 +223,8 @@ fn a_late_raise(mutant: Option<&str>) -> ScriptedRun<3> {
         ..faults(Faults { restart: 1, wipe: 1, ..Faults::NONE })
     };
     let mut run = ScriptedRun::<3>::new(settings);
-    let (late, other) = (0, 1);
+    let late = 0;
+    let other = 1;
     run.step(Action::Restart(0))
         .begin_join(late)
         .deliver_commands(late, &[0])
@@ -271,7 +273,8 @@ fn a_raise_that_arrives_again_after_a_wipe_is_refused() {
         ..faults(Faults { wipe: 2, joiner_repeat: 1, ..Faults::NONE })
     };
     let mut run = ScriptedRun::<5>::new(settings);
-    let (one, other) = (1, 0);
+    let one = 1;
+    let other = 0;
     run.step(Action::Wipe(4)).begin_join(one).deliver_commands(one, &[4]).probe_all(one);
     run.step(Action::Joiner(one, JoinerAction::AskTwice(0)));
     assert_eq!(run.epochs(), [3, 1, 1, 1, 0]);
@@ -289,7 +292,8 @@ fn a_raise_that_arrives_again_after_a_wipe_is_refused() {
 fn a_bootstrap_that_arrives_after_its_node_was_wiped_is_harmless() {
     let wipe = faults(Faults { wipe: 1, ..Faults::NONE });
     let mut run = ScriptedRun::<3>::new(Settings { fresh: true, joiners: TWO_JOINERS, ..wipe });
-    let (first, late) = (0, 1);
+    let first = 0;
+    let late = 1;
     run.begin_join(first).begin_join(late).deliver_commands(first, &[0, 1, 2]).probe_all(first);
     run.deliver_commands(first, &[0, 1, 2]).deliver_commands(first, &[0, 1, 2]);
     run.begin(A).grant(0, A, 2).step(Action::Wipe(0)).deliver_commands(late, &[0, 1, 2]);
@@ -345,7 +349,8 @@ fn a_node_forgets_only_the_epoch_that_was_seen() {
         let mutants = mutant.map_or(Mutants::NONE, |name| Mutants::named(name).expect("a mutant"));
         let restarts = faults(Faults { restart: 2, ..Faults::NONE });
         let mut run = ScriptedRun::<3>::new(Settings { joiners: TWO_JOINERS, mutants, ..restarts });
-        let (late, other) = (0, 1);
+        let late = 0;
+        let other = 1;
         run.step(Action::Restart(0)).step(Action::Restart(1)).begin_join(late).probe_all(late);
         run.begin_join(other)
             .probe_all(other)

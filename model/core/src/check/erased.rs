@@ -9,6 +9,7 @@ use ahash::RandomState;
 
 use super::system::System;
 
+/// Arbitrary, and fixed so that every run visits the states in the same order.
 const FINGERPRINT_KEYS: RandomState =
     RandomState::with_seeds(0xA409_3822, 0x299F_31D0, 0x082E_FA98, 0xEC4E_6C89);
 

@@ -43,7 +43,9 @@ impl StateGraph {
         let mut violations = vec![Vec::new(); invariants.len()];
         let mut note_violations = |number: usize, state: &AnyState| {
             for (invariant, found) in invariants.iter().zip(&mut violations) {
-                found.extend(model.is_discovery(*invariant, state).then_some(number));
+                if model.is_discovery(*invariant, state) {
+                    found.push(number);
+                }
             }
         };
         let mut numbers = HashMap::from([(root.digest(), 0)]);
@@ -105,9 +107,13 @@ impl StateGraph {
     pub fn shortest_way(&self, model: &AnyModel, state: &AnyState, invariant: &str) -> Option<Vec<usize>> {
         let (_, distances) = self.to_violation.iter().find(|(name, _)| *name == invariant)?;
         let distance = |state: &AnyState| Some(distances[*self.numbers.get(&state.digest())?]);
-        let steps = distance(state).filter(|steps| *steps != UNREACHABLE)?;
+        let steps = distance(state)?;
+        if steps == UNREACHABLE {
+            return None;
+        }
         let mut current = state.clone();
         let mut way = Vec::new();
+        // A symmetric state has the same distance, but other indexes, so each step is looked up again.
         for left in (0..steps).rev() {
             let mut enabled = Vec::new();
             model.enabled(&current, &mut enabled);

@@ -11,6 +11,7 @@ use super::any_model::AnyModel;
 use super::control::Control;
 use crate::LockModel;
 
+/// How often a running search is compared with its limits.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What stateright keeps of each visited state, with the spare room of its table.
@@ -110,6 +111,7 @@ impl AnyModel {
                 is_cut |= control.has_ended()
                     || control.max_states.is_some_and(|max| states() >= max)
                     || control.max_bytes.is_some_and(|max| bytes >= max);
+                // stateright cannot cancel a search, so the model stops offering actions.
                 checker.model().set_draining(is_cut);
                 control.progress.states.store(states(), Ordering::Relaxed);
                 control.progress.frontier.store(frontier, Ordering::Relaxed);

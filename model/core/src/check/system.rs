@@ -110,8 +110,10 @@ where
     }
 
     fn step(&self, state: &M::State, action: M::Action) -> M::State {
-        let next = self.next_state(state, action).filter(|next| self.within_boundary(next));
-        next.unwrap_or_else(|| state.clone())
+        match self.next_state(state, action) {
+            Some(next) if self.within_boundary(&next) => next,
+            _ => state.clone(),
+        }
     }
 }
 

@@ -7,9 +7,10 @@ use crate::world::client;
 
 /// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
-    let outcome = match after.writes > before.writes {
-        true => format!("is applied as version {}", after.keys.value.version()),
-        false => "changes nothing".to_owned(),
+    let outcome = if after.writes > before.writes {
+        format!("is applied as version {}", after.keys.value.version())
+    } else {
+        "changes nothing".to_owned()
     };
     let read = |who: usize, when: &str| match after.writers[who].base {
         Some(base) if !after.writers[who].has_ended() => {

@@ -13,6 +13,7 @@ use super::settings::{Mutant, StoreModel};
 /// When the first value expires. Later values do not.
 pub(super) const DEADLINE: i64 = 1;
 
+/// The hash of the only task's name.
 const TASK_NAME: u64 = 0;
 
 /// What a task's record says about its claims.
@@ -113,12 +114,14 @@ impl Keys {
     }
 
     fn save(&mut self, record: Record) {
+        // The model's own writes count down from the largest ID, so none repeats a writer's.
         let operation_id = Operation(u128::MAX - u128::from(self.record.version()));
         self.record.write(Value::Record(record), None, None, operation_id);
     }
 
     /// Executes one copy of a request, as the library's write path does.
     pub(super) fn execute(&mut self, model: &StoreModel, request: Request) -> Reply {
+        // Expect no receipt at first. After a conflict there, its contents decide.
         let mut receipt_version = 0;
         loop {
             let reply = self.commit(request, receipt_version);

@@ -63,9 +63,11 @@ impl Model for StoreModel {
         });
         let cancels = Property::sometimes("refusal-cancelled", |_, state: &State| state.is_cancelling());
         let purges = Property::sometimes("result-after-purge", |_, state: &State| state.is_done_again());
-        match self.styles == Style::ALL {
-            true => properties.extend([refuses_holder, cancels, purges]),
-            false => properties.push(cancels),
+        // The other two goals need holders and results.
+        if self.styles == Style::ALL {
+            properties.extend([refuses_holder, cancels, purges]);
+        } else {
+            properties.push(cancels);
         }
         properties
     }

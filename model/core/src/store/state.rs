@@ -130,16 +130,19 @@ impl State {
     pub(super) fn writer_actions(&self, model: &StoreModel, who: usize, actions: &mut Vec<Action>) {
         let writer = &self.writers[who];
         let Some(style) = writer.style else {
+            // A result needs a claim, and a completed task has none to give.
             let can_begin = |style: &&Style| !style.is_result() || !self.keys.record().is_done;
             return actions
                 .extend(model.styles.iter().filter(can_begin).map(|&style| Action::Begin(who, style)));
         };
+        // A read matters only if a write can follow, so this bound ends the reads too.
         let can_send = self.writers.iter().map(|writer| writer.sent).sum::<u8>() < model.writes;
         match writer.phase {
             Phase::Idle if can_send => {
                 if style.is_protected() {
                     actions.extend([Action::Read(who), Action::ReadLate(who)]);
                 }
+                // A late read moves the version that the store has recorded. Only a writer without its own relies on that.
                 if model.late_reads && style.is_protected() && !style.sends_version() {
                     actions.push(Action::LoseRead(who));
                 }
@@ -147,6 +150,7 @@ impl State {
                     actions.push(Action::Send(who));
                 }
             }
+            // `Unheard` stays enabled, so any number of copies can precede the reply.
             Phase::Sent(_) => actions.extend([Action::Unheard(who), Action::Reply(who)]),
             Phase::Cancelling(_) => actions.extend([Action::Unheard(who), Action::Cancel(who)]),
             Phase::Idle | Phase::Ended => {}
@@ -154,8 +158,12 @@ impl State {
         if style.has_lease() && writer.base.is_some() {
             actions.push(Action::Renew(who));
         }
-        actions.extend(writer.has_unanswered_read.then_some(Action::LateRead(who)));
-        actions.extend(writer.refused.map(|_| Action::Late(who)));
+        if writer.has_unanswered_read {
+            actions.push(Action::LateRead(who));
+        }
+        if writer.refused.is_some() {
+            actions.push(Action::Late(who));
+        }
         if writer.abandoned.is_some() {
             actions.push(Action::LateAbandoned(who));
         } else if model.fault == Some(Fault::AbandonedWrite) && matches!(writer.phase, Phase::Sent(_)) {
@@ -262,8 +270,9 @@ impl State {
     fn send(&mut self, model: &StoreModel, who: usize) {
         let style = self.style(who);
         let writer = &mut self.writers[who];
-        let record_version = writer.claim_number.map(|number| self.keys.check_claim(number));
-        if record_version == Some(None) {
+        // A server reads the task's record before it writes a result, and refuses a claim that has ended.
+        let record_version = writer.claim_number.and_then(|number| self.keys.check_claim(number));
+        if writer.claim_number.is_some() && record_version.is_none() {
             writer.phase = Phase::Ended;
             return;
         }
@@ -271,6 +280,8 @@ impl State {
         let omits_version = style.is_result() && model.has_mutant(Mutant::ResultWithoutVersion);
         let distrusts_store = writer.has_unanswered_read && !model.has_mutant(Mutant::TrustsLateRead);
         let sends_version = (style.sends_version() && !omits_version) || distrusts_store;
+        let expected = if sends_version { writer.base.map(|base| base.version) } else { None };
+        // Unique among the writes of all writers.
         let attempt = (who as u8) << 4 | writer.sent;
         let id = match style {
             Style::Edit if model.has_mutant(Mutant::EditsShareNoKey) => EDIT_ID - who as u8,
@@ -284,8 +295,8 @@ impl State {
                 || matches!(style, Style::Versioned | Style::Removal | Style::Edit),
             is_removal: style == Style::Removal,
             token: (style.has_lease() && !omits_fence).then_some(model.token_of(who)),
-            expected: writer.base.filter(|_| sends_version).map(|base| base.version),
-            record_version: record_version.flatten(),
+            expected,
+            record_version,
         };
         writer.sent += 1;
         writer.phase = Phase::Sent(Write { request, base: writer.base, is_applied: false });
@@ -298,6 +309,7 @@ impl State {
         match reply {
             Reply::Applied => self.note_applied(model, who, write),
             Reply::Refused(Refusal::Fenced(_)) => {
+                // A fence may refuse only a superseded holder, or one whose read is out of date.
                 let is_late = self.writers[who + 1..].iter().any(|later| later.has_shown_token);
                 let is_outdated = write.base.is_some_and(|base| base.writes != self.writes);
                 let writer = &mut self.writers[who];

@@ -1,9 +1,12 @@
-//! The actions of the main model.
+//! The actions of the main model. `enabled` says when each can occur, and `step` what it does.
+//!
+//! Saved traces name the variants and their fields, so a new name needs an alias for the old one.
 
 use std::hash::Hash;
 
 use serde::{Deserialize, Serialize};
 
+use super::faults::Fault;
 use super::stateless::Stateless;
 
 /// A transition of the model.
@@ -162,6 +165,37 @@ pub enum Action {
     WriteIsolated(u8),
     /// The partition of a client that has no write under way ends.
     Heal(u8),
+}
+
+impl Action {
+    /// The fault whose budget this action needs, and spends.
+    pub const fn fault(self) -> Option<Fault> {
+        Some(match self {
+            Self::GiveUp { .. } => Fault::Loss,
+            Self::Repeat { .. } => Fault::Repeat,
+            Self::Extend(_) => Fault::Extend,
+            Self::Stateless { round, .. } => round.budget(),
+            Self::Delay(_) => Fault::Delay,
+            Self::Isolate(_) => Fault::Partition,
+            Self::Pause(_) => Fault::Pause,
+            Self::Stop(_) => Fault::Stop,
+            Self::SetBack(_) => Fault::ClockBack,
+            Self::Die(_) => Fault::Crash,
+            Self::Jump(_) => Fault::Jump,
+            Self::JumpBack(_) => Fault::JumpBack,
+            Self::Evict(_) => Fault::Evict,
+            Self::Unrecord(_) => Fault::Unrecord,
+            Self::Restart(_) => Fault::Restart,
+            Self::Wipe(_) => Fault::Wipe,
+            Self::Rollback(_) => Fault::Rollback,
+            Self::Neighbour(_) => Fault::Neighbour,
+            Self::Slot(_) => Fault::Slot,
+            Self::Joiner(_, JoinerAction::AskTwice(_)) => Fault::JoinerRepeat,
+            Self::Joiner(_, JoinerAction::GiveUp(_)) => Fault::JoinerLoss,
+            Self::Joiner(_, JoinerAction::Die) => Fault::JoinerCrash,
+            _ => return None,
+        })
+    }
 }
 
 /// A step of a joiner or of one of its requests.

@@ -8,7 +8,8 @@ use redfence_proto::NodeId;
 use redfence_proto::redlock::{Config, Input, Output, Session};
 
 use super::link::{Link, Slot};
-use super::state::Client;
+use super::settings::MAX_NODES;
+use super::state::{Client, ids};
 
 /// The replies in flight to one client.
 pub(super) struct Deliveries<'a, const N: usize> {
@@ -35,7 +36,8 @@ impl<'a, const N: usize> Deliveries<'a, N> {
     /// The possible merged deliveries, each as a bit mask of nodes and the index of a delivery order. Orders
     /// with the same result count once.
     pub(super) fn choices(&self) -> impl Iterator<Item = (u8, u8)> {
-        let mut counts = [0u8; 32];
+        // For each set of nodes, the number of orders so far.
+        let mut counts = [0u8; 1 << MAX_NODES];
         self.outcomes(u8::MAX).into_iter().map(move |outcome| {
             let count = &mut counts[usize::from(outcome.nodes)];
             *count += 1;
@@ -51,13 +53,15 @@ impl<'a, const N: usize> Deliveries<'a, N> {
 
     /// The distinct results of delivering replies from any subset of `nodes`.
     fn outcomes(&self, nodes: u8) -> Vec<MergedDelivery<N>> {
-        let (mut without_effect, mut with_effect) = (Vec::new(), Vec::new());
+        let mut without_effect = Vec::new();
+        let mut with_effect = Vec::new();
         if let Some(session) = &self.client.session {
             self.explore(session, nodes, &mut Vec::new(), &mut without_effect, &mut with_effect);
         }
         with_effect
     }
 
+    /// Continues the sequence `delivered` with each further reply, depth first, until one has an effect.
     fn explore(
         &self,
         session: &Session<N>,
@@ -66,14 +70,15 @@ impl<'a, const N: usize> Deliveries<'a, N> {
         without_effect: &mut Vec<(u8, Session<N>)>,
         with_effect: &mut Vec<MergedDelivery<N>>,
     ) {
-        for at in (0u8..).take(N) {
+        for at in ids(N) {
             if from & 1 << at == 0 || delivered.contains(&at) {
                 continue;
             }
             let Some((after, outputs)) = self.deliver(session, usize::from(at)) else { continue };
             delivered.push(at);
             let nodes = delivered.iter().fold(0, |nodes, at| nodes | 1 << at);
-            if !outputs.is_empty() || self.links[usize::from(at)].waiting().next().is_some() {
+            let unblocks_request = self.links[usize::from(at)].waiting().next().is_some();
+            if !outputs.is_empty() || unblocks_request {
                 let is_duplicate = |other: &MergedDelivery<N>| {
                     other.nodes == nodes && other.after == after && other.outputs == outputs
                 };
@@ -81,6 +86,7 @@ impl<'a, const N: usize> Deliveries<'a, N> {
                     with_effect.push(MergedDelivery { nodes, order: delivered.clone(), after, outputs });
                 }
             } else if !without_effect.iter().any(|(set, session)| *set == nodes && *session == after) {
+                // Another order that reaches the same session has the same continuations, so only the first is explored.
                 without_effect.push((nodes, after.clone()));
                 self.explore(&after, from, delivered, without_effect, with_effect);
             }
@@ -90,7 +96,8 @@ impl<'a, const N: usize> Deliveries<'a, N> {
 
     fn deliver(&self, session: &Session<N>, at: usize) -> Option<(Session<N>, Vec<Output>)> {
         let Slot::Answered(packet, answer) = self.links[at].slot else { return None };
-        let (mut after, mut outputs) = (session.clone(), Vec::new());
+        let mut after = session.clone();
+        let mut outputs = Vec::new();
         let reply = Input::Reply { node: NodeId::new(at), round: packet.round(), reply: answer.reply() };
         after.handle(self.config, self.client.now(), reply, &mut outputs);
         Some((after, outputs))

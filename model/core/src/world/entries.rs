@@ -6,7 +6,7 @@ use super::link::to_u8;
 use super::owner::Signer;
 use super::settings::{MAX_NODES, Time};
 
-/// Only attempts whose number is below this limit can have a tombstone.
+/// Only attempts whose number is below this limit can have a tombstone, so that those of four clients fit in 16 bits.
 const MAX_ATTEMPTS: u8 = 4;
 
 /// What an admission adds to the generation of its seat.
@@ -29,9 +29,10 @@ pub struct Entries {
 impl Entries {
     /// The owners that have a tombstone.
     pub fn ended(self) -> impl Iterator<Item = Signer> {
-        let bits = (0..16 - to_u8(self.tombstones.leading_zeros().into()))
-            .filter(move |bit| self.tombstones >> bit & 1 == 1);
-        bits.map(|bit| Signer::new(bit / MAX_ATTEMPTS, bit % MAX_ATTEMPTS))
+        // Most nodes have no tombstone, so stop at the highest bit.
+        let used_bits = to_u8((u16::BITS - self.tombstones.leading_zeros()).into());
+        let set_bits = (0..used_bits).filter(move |bit| self.tombstones >> bit & 1 == 1);
+        set_bits.map(|bit| Signer::new(bit / MAX_ATTEMPTS, bit % MAX_ATTEMPTS))
     }
 
     /// Packs the tombstones and the quarantine into one word, with clients renumbered by `permutation`.
@@ -75,13 +76,14 @@ impl Entries {
 /// Packs a seat, with four bits each for its admission count, replacement count and address. The result is
 /// never 0, even for a vacated seat.
 fn pack(seat: Seat) -> u16 {
-    [seat.generation / GENERATION_STRIDE, seat.generation % GENERATION_STRIDE, seat.place].into_iter().fold(
-        1,
-        |word, part| {
-            assert!(part < 16, "{seat:?} does not fit");
-            word << 4 | u16::from(to_u8(part))
-        },
-    )
+    let admissions = seat.generation / GENERATION_STRIDE;
+    let replacements = seat.generation % GENERATION_STRIDE;
+    let mut word = 1;
+    for part in [admissions, replacements, seat.place] {
+        assert!(part < 16, "{seat:?} does not fit");
+        word = word << 4 | u16::from(to_u8(part));
+    }
+    word
 }
 
 fn unpack(word: u16) -> Seat {
@@ -89,9 +91,11 @@ fn unpack(word: u16) -> Seat {
     Seat { generation: part(8) * GENERATION_STRIDE + part(4), place: part(0) }
 }
 
+/// The value of [`Entries::tombstones`] for these owners.
 fn bits(owners: impl Iterator<Item = Signer>) -> u16 {
     owners.fold(0, |bits, owner| {
-        let client = owner.client().filter(|_| owner.attempt() < MAX_ATTEMPTS);
-        bits | 1 << (client.expect("a tombstone of an early attempt") * MAX_ATTEMPTS + owner.attempt())
+        let client = owner.client().expect("only a client's lease leaves a tombstone");
+        assert!(owner.attempt() < MAX_ATTEMPTS, "the tombstone of {owner:?} does not fit");
+        bits | 1 << (client * MAX_ATTEMPTS + owner.attempt())
     })
 }

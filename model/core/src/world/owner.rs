@@ -2,7 +2,12 @@
 
 use redfence_proto::Owner;
 
+/// An owner value that no client has, for a rival or the holder of another lock.
+pub(super) const STRANGER: Owner = Owner::from_bits(u128::MAX);
+
 /// A compact owner value, which identifies a client and one of its attempts.
+///
+/// The upper four bits are the client's index plus 1, and the lower four its attempt. The special values have no client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Signer(u8);
 
@@ -30,6 +35,11 @@ impl Signer {
     /// The owning client; `None` for the special values.
     pub const fn client(self) -> Option<u8> {
         (self.0 >> 4).checked_sub(1)
+    }
+
+    /// Whether this is an attempt of the client with this index.
+    pub(super) fn is_of(self, client: usize) -> bool {
+        self.client().map(usize::from) == Some(client)
     }
 
     /// The number of the client's attempt.

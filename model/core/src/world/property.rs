@@ -1,16 +1,19 @@
 //! The properties of the main model.
+//!
+//! An invariant holds vacuously in a scenario where nobody wins, or where its fault never occurs. Each scenario therefore also
+//! pins some reachability goals, which show that the interesting states are among those searched.
 
 use redfence_proto::Owner;
 use redfence_proto::redlock::invariants;
 
 use super::faults::Fault;
 use super::joiner::Joiner;
-use super::link::{Answer, Ask, Slot};
-use super::node::{NO_TTL, Node};
+use super::link::{Answer, Ask, Link, Slot};
+use super::node::Node;
 use super::owner::Signer;
 use super::settings::{JoinTask, Settings, Topology};
-use super::state::{App, Client, State};
-use super::stateless::Stage;
+use super::state::{App, Client, REPLACED, State, to_ticks};
+use super::stateless::{LEASE_HOLDER, Stage};
 
 /// Whether a property is an invariant or a reachability goal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -198,138 +201,149 @@ impl Property {
     /// Evaluates the property in `state`.
     #[inline(never)]
     pub fn is_true<const N: usize, const C: usize>(self, settings: &Settings, state: &State<N, C>) -> bool {
-        let clients = &state.clients[..C - settings.agents];
+        let (clients, agents) = state.clients.split_at(C - settings.agents);
+        let breaches = state.breaches;
+        let any_client = |app: App| clients.iter().any(|client| client.app == app);
+        let any_voter =
+            |is_wanted: fn(&Node) -> bool| state.nodes.iter().any(|node| node.epoch > 0 && is_wanted(node));
+        let is_majority = |nodes: usize| nodes > N / 2;
+        let is_past_ttl =
+            |client: &Client<N>| u64::from(to_ticks(client.now())) >= settings.config().ttl.as_millis();
         match self {
+            // Invariants of transitions, whose violations a step has recorded.
+            Self::NoLostUpdate => !breaches.lost_update,
+            Self::TokenOrder => !breaches.token,
+            Self::TakeoverOrder => !breaches.takeover,
+            Self::ReleaseSafety => !breaches.release,
+            Self::LockOrder => !breaches.order,
+            Self::NoExpiredGrant => !breaches.expired_grant,
+            Self::NoRevival => !breaches.revival,
+            Self::NoWakeUpLoop => !breaches.wake_up_loop,
+            Self::Finality => !breaches.finality,
+            Self::TrueLoss => !breaches.false_loss,
+
+            // Invariants of states.
             Self::MutualExclusion => {
-                invariants::exclusion(state.valid_holders().map(|index| Owner::from_bits(index as u128)))
-                    .is_ok()
+                let owners = state.valid_holders().map(|index| Owner::from_bits(index as u128));
+                invariants::exclusion(owners).is_ok()
             }
-            Self::NoLostUpdate => !state.breaches.lost_update,
-            Self::TokenOrder => !state.breaches.token,
-            Self::TakeoverOrder => !state.breaches.takeover,
-            Self::ReleaseSafety => !state.breaches.release,
             Self::Orphan => {
-                let dead = |client: u8| clients[usize::from(client)].app == App::Dead;
-                let never_expires =
-                    |node: &Node| node.left == NO_TTL && node.signer.client().is_some_and(dead);
-                !state.breaches.orphan && !state.nodes.iter().any(never_expires)
+                // Only its owner can still give such a key its TTL.
+                let never_expires = |node: &Node| {
+                    !node.has_ttl() && owner_of(state, node).is_some_and(|owner| owner.app == App::Dead)
+                };
+                !breaches.orphan && !state.nodes.iter().any(never_expires)
             }
-            Self::LockOrder => !state.breaches.order,
-            Self::NoExpiredGrant => !state.breaches.expired_grant,
-            Self::NoRevival => !state.breaches.revival,
-            Self::NoWakeUpLoop => !state.breaches.wake_up_loop,
-            Self::QuorumLocked => state.valid_holders().all(|index| {
-                let has_key = |node: &&Node| node.signer.client().map(usize::from) == Some(index);
-                settings.config().quorum.is_reached_by(state.nodes.iter().filter(has_key).count())
-            }),
+            Self::QuorumLocked => state
+                .valid_holders()
+                .all(|index| settings.config().quorum.is_reached_by(state.keys_of(index))),
             Self::HoldBounded => {
                 let bound = settings.automatic.map_or(i8::MAX, |automatic| automatic.max_hold.cast_signed());
                 state.valid_holders().all(|index| clients[index].clock < bound)
             }
-            Self::Win => clients.iter().any(|client| client.app == App::Holding),
+            Self::NoFreeQuorum => state.valid_holders().next().is_none() || !has_free_quorum(settings, state),
+            Self::StaysReleased => {
+                let has_returned =
+                    |index: usize| clients[index].has_ended_session() && is_majority(state.keys_of(index));
+                !(0..clients.len()).any(has_returned)
+            }
+            Self::MissedKeyEnds => {
+                let is_acting = agents.iter().any(|agent| agent.session.is_some());
+                let is_settled = !is_acting && state.ticks == 0 && state.lease.stage == Stage::Ended;
+                !is_settled || state.keys_of(LEASE_HOLDER) == 0
+            }
+            Self::Recoverable => is_recoverable(settings, state.nodes),
+
+            // Goals of acquisitions.
+            Self::Win => any_client(App::Holding),
             Self::AllWin => clients.iter().all(|client| (App::Holding..=App::Over).contains(&client.app)),
             Self::LastClientWins => state.clients[C - 1].app == App::Holding,
             Self::SecondWin => state.issued.count_ones() > 1,
-            Self::Confirm => {
-                let is_confirm =
-                    |slot: Slot| matches!(slot, Slot::Asked(packet) if packet.ask == Ask::Confirm);
-                state.links.iter().flatten().any(|link| is_confirm(link.slot))
-            }
-            Self::FenceRefuses => clients.iter().any(|client| client.app == App::Fenced),
-            Self::Failure => clients.iter().any(|client| client.app == App::Failed),
+            Self::Confirm => state
+                .links
+                .iter()
+                .flatten()
+                .filter_map(Link::request)
+                .any(|packet| packet.ask == Ask::Confirm),
+            Self::FenceRefuses => any_client(App::Fenced),
+            Self::Failure => any_client(App::Failed),
             Self::NobodyWins => {
-                let failed =
+                let has_failed =
                     |client: &Client<N>| client.app == App::Failed && client.attempt == settings.attempts;
-                clients.iter().all(failed) && state.nodes.iter().all(|node| !node.signer.is_somebody())
+                clients.iter().all(has_failed) && state.nodes.iter().all(|node| !node.signer.is_somebody())
             }
-            Self::KeyLeftBehind => state.nodes.iter().any(|node| {
-                node.signer.client().is_some_and(|client| {
-                    let client = &clients[usize::from(client)];
-                    client.session.as_ref().is_some_and(|session| session.is_done())
-                })
-            }),
-            Self::DeadHolder => (0..clients.len()).any(|index| {
-                let held =
-                    state.nodes.iter().filter(|node| node.signer.client().map(usize::from) == Some(index));
-                clients[index].app == App::Dead && held.count() > N / 2
-            }),
-            Self::MajoritySilent => state.nodes.iter().filter(|node| node.silent > 0).count() > N / 2,
+            Self::KeyLeftBehind => {
+                state.nodes.iter().any(|node| owner_of(state, node).is_some_and(Client::has_ended_session))
+            }
+            Self::DeadHolder => (0..clients.len())
+                .any(|index| clients[index].app == App::Dead && is_majority(state.keys_of(index))),
+            Self::MajoritySilent => is_majority(state.nodes.iter().filter(|node| node.silent > 0).count()),
             Self::SplitVote => {
-                let keys = |index: usize| {
-                    let has_key = |node: &&Node| node.signer.client().map(usize::from) == Some(index);
-                    state.nodes.iter().filter(has_key).count()
-                };
-                let stuck = |index: usize| clients[index].app == App::Waiting && keys(index) <= N / 2;
-                (0..clients.len()).all(stuck) && state.nodes.iter().all(|node| node.signer.is_somebody())
+                let is_stuck =
+                    |index: usize| clients[index].app == App::Waiting && !is_majority(state.keys_of(index));
+                (0..clients.len()).all(is_stuck) && state.nodes.iter().all(|node| node.signer.is_somebody())
             }
+
+            // Goals of extensions and agents.
             Self::HeldPastTtl => {
-                let ttl = settings.config().ttl.as_millis();
-                let outlives_ttl =
-                    |client: &Client<N>| client.in_validity() && client.now().as_micros() >= ttl * 1_000;
-                clients.iter().any(outlives_ttl) && clients.iter().any(|client| client.app == App::Failed)
+                clients.iter().any(|client| client.in_validity() && is_past_ttl(client))
+                    && any_client(App::Failed)
             }
-            Self::Extended => {
-                let ttl = settings.config().ttl.as_millis();
-                state.valid_holders().any(|index| clients[index].now().as_micros() >= ttl * 1_000)
-            }
+            Self::Extended => state.valid_holders().any(|index| is_past_ttl(&clients[index])),
             Self::HeldToTheEnd => settings.automatic.is_some_and(|automatic| {
-                let last = automatic.max_hold.cast_signed() - 1;
-                state.valid_holders().any(|index| clients[index].clock == last)
+                let last_tick = automatic.max_hold.cast_signed() - 1;
+                state.valid_holders().any(|index| clients[index].clock == last_tick)
             }),
-            Self::Restored => (0..C).any(|index| {
-                state.links[index].iter().zip(&state.nodes).any(|(link, node)| match link.slot {
-                    Slot::Answered(packet, Answer::Vote(..)) => packet.ask == Ask::Restore,
-                    // Count a restoration that would succeed, because an agent's session does not wait for
-                    // the reply.
-                    Slot::Asked(packet) if packet.ask == Ask::Restore && state.is_agent(index) => {
-                        node.would_grant(settings.mutants).is_some()
-                    }
-                    _ => false,
-                })
-            }),
-            Self::Joined => is_joined(state),
-            Self::NoFreeQuorum => state.valid_holders().next().is_none() || !has_free_quorum(settings, state),
-            Self::Finality => !state.breaches.finality,
-            Self::StaysReleased => clients.iter().enumerate().all(|(index, client)| {
-                let is_done = client.session.as_ref().is_some_and(|session| session.is_done());
-                !is_done || keys(state, index) <= N / 2
-            }),
-            Self::TrueLoss => !state.breaches.false_loss,
-            Self::MissedKeyEnds => {
-                let is_acting = state.clients[clients.len()..].iter().any(|agent| agent.session.is_some());
-                is_acting || state.ticks > 0 || state.lease.stage != Stage::Ended || keys(state, 0) == 0
-            }
-            Self::Recoverable => is_recoverable(settings, state.nodes),
-            Self::Promised => {
-                state.lease.promised > 0
-                    && state.clients[clients.len()..].iter().any(|agent| agent.app == App::Over)
-            }
+            Self::Restored => (0..C).any(|index| has_restored(settings, state, index)),
+            Self::Promised => state.lease.promised > 0 && agents.iter().any(|agent| agent.app == App::Over),
             Self::Ended => state.lease.stage == Stage::Ended,
+
+            // Goals of rejoins.
+            Self::Joined => is_joined(state),
             Self::Survives => {
-                [Fault::Wipe, Fault::Restart, Fault::Rollback]
-                    .iter()
-                    .all(|fault| state.budget[*fault as usize] == 0)
+                let restarts = [Fault::Wipe, Fault::Restart, Fault::Rollback];
+                !restarts.into_iter().any(|fault| state.has_budget(fault))
                     && is_joined(state)
-                    && state.valid_holders().any(|index| keys(state, index) == N)
+                    && state.valid_holders().any(|index| state.keys_of(index) == N)
             }
-            Self::Conflict => {
-                state.nodes.iter().any(|node| node.epoch > 0 && node.signer == Signer::CONFLICT)
-            }
-            Self::Quarantined => state.nodes.iter().any(|node| node.epoch > 0 && node.entries.quarantine > 0),
+            Self::Conflict => any_voter(|node| node.signer == Signer::CONFLICT),
+            Self::Quarantined => any_voter(|node| node.entries.quarantine > 0),
+
+            // Goals of the scenario itself.
             Self::PastPrefix => usize::from(state.cue) == settings.prefix.len(),
             Self::Happens(fault) => state.has_happened(settings, fault),
         }
     }
 }
 
-/// How many nodes have a key of this client.
-fn keys<const N: usize, const C: usize>(state: &State<N, C>, client: usize) -> usize {
-    state.nodes.iter().filter(|node| node.signer.client().map(usize::from) == Some(client)).count()
+/// The client whose key the node has.
+fn owner_of<'a, const N: usize, const C: usize>(
+    state: &'a State<N, C>,
+    node: &Node,
+) -> Option<&'a Client<N>> {
+    node.signer.client().map(|id| state.client(id))
 }
 
+/// Whether a node has set a missing key again for this client.
+fn has_restored<const N: usize, const C: usize>(
+    settings: &Settings,
+    state: &State<N, C>,
+    client: usize,
+) -> bool {
+    state.links[client].iter().zip(&state.nodes).any(|(link, node)| match link.slot {
+        Slot::Answered(packet, Answer::Vote(..)) => packet.ask == Ask::Restore,
+        // Count a restoration that would succeed, because an agent's session does not wait for the reply.
+        Slot::Asked(packet) if packet.ask == Ask::Restore && state.is_agent(client) => {
+            node.would_grant(settings.mutants).is_some()
+        }
+        _ => false,
+    })
+}
+
+/// Nodes begin in epoch 1, so a later one comes from a joiner. A replaced node must have been left behind.
 fn is_joined<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
     let epoch = state.nodes[0].epoch;
-    let is_replaced = |at: usize| (state.topology, at) == (Topology::Replaced, 2);
+    let is_replaced = |at: usize| state.topology == Topology::Replaced && at == REPLACED;
     epoch > 1
         && (0..N).all(|at| (state.nodes[at].epoch == epoch) != is_replaced(at))
         && state.joiners.iter().all(|joiner| !joiner.has_begun() || joiner.has_ended())
@@ -347,6 +361,7 @@ fn has_free_quorum<const N: usize, const C: usize>(settings: &Settings, state: &
 
 /// Whether all nodes vote in one epoch after one more joiner has run alone, while no time passes.
 fn is_recoverable<const N: usize>(settings: &Settings, mut nodes: [Node; N]) -> bool {
+    // The largest epoch that a node's fingerprint has room for. No scenario's joiner draws it.
     const UNUSED_EPOCH: u8 = 15;
     let all_vote_in_one_epoch =
         |nodes: &[Node; N]| nodes.iter().all(|node| node.epoch > 0 && node.epoch == nodes[0].epoch);

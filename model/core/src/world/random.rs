@@ -10,6 +10,7 @@ use stateright::{Checker, Chooser, Model};
 use super::{Action, Kind, Position, Property, hash_with};
 use crate::check::{Control, Progress};
 
+/// The length at which a run is abandoned for the next.
 const MAX_STEPS: usize = 200;
 
 /// How unequal the weights of a run are. Each number but the first counts doublings.
@@ -17,8 +18,11 @@ const MAX_STEPS: usize = 200;
 struct Bias {
     /// The weights last for this many steps on average.
     period: u64,
+    /// The advantage of a step that makes progress over a fault or a tick.
     of_message: u64,
+    /// The largest random advantage of one kind of action, such as all replies.
     max_of_kind: u64,
+    /// The largest random advantage of one action, such as the reply of one node to one client.
     max_of_action: u64,
 }
 
@@ -53,11 +57,13 @@ pub fn random_runs(
     let Some(path) = checker.discovery(FOUND) else { return RandomRuns { count, found: None } };
     let end = &*path.last_state().0;
     let property = properties.iter().copied().find(|property| is_discovery(end, *property));
+    // The last run has ended in this discovery. If it names no property, `control` has ended the search.
     RandomRuns { count: count - 1, found: property.map(|property| (property, path.into_actions())) }
 }
 
 /// Removes steps from a run for as long as it still reaches a discovery of the property.
 pub fn shrink(start: &dyn Position, property: Property, mut run: Vec<Action>) -> Vec<Action> {
+    // Replays the run without one step, and without the later ones that it had enabled.
     let without = |run: &[Action], omitted: usize| {
         let mut position: Option<Box<dyn Position>> = None;
         let mut taken = Vec::new();
@@ -92,6 +98,7 @@ fn is_discovery(position: &dyn Position, property: Property) -> bool {
     position.satisfies(property) == (property.kind() == Kind::Sometimes)
 }
 
+/// The name of the only property that stateright sees.
 const FOUND: &str = "found";
 
 struct Runs {

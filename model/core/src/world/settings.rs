@@ -1,4 +1,7 @@
 //! What a scenario assumes: protocol, time, resource, faults.
+//!
+//! Every number is a bound. A search that finds no violation says nothing about more nodes, clients, attempts, ticks or
+//! faults. `model/README.md` lists what else the bounds omit.
 
 use std::hash::Hash;
 use std::time::Duration;
@@ -13,6 +16,12 @@ use super::faults::{Fault, Faults, UNLIMITED};
 
 /// The most nodes a world has.
 pub const MAX_NODES: usize = 5;
+
+/// The TTL that sessions get in an untimed model. Their clocks stand still, so any valid one would do.
+const UNTIMED_TTL: u8 = 8;
+
+/// The length of each client's list where the lists differ.
+const OWN_LIST_LENGTH: usize = 3;
 
 /// The configuration of the main model, which determines its state space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -314,7 +323,7 @@ impl Settings {
     /// The configuration of the clients' sessions.
     pub fn config(&self) -> Config {
         let (ttl, margin) = match self.time {
-            Time::Untimed => (8, 0),
+            Time::Untimed => (UNTIMED_TTL, 0),
             Time::Timed { ttl, margin, .. } => (ttl, margin),
         };
         let ticks = |count: u8| Duration::from_millis(u64::from(count));
@@ -324,11 +333,12 @@ impl Settings {
         };
         Config {
             quorum: Quorum::of(match self.topology {
-                Topology::OwnLists | Topology::Replaced => 3,
+                Topology::OwnLists | Topology::Replaced => OWN_LIST_LENGTH,
                 Topology::OneNodeEach | Topology::OneNodeTwice => self.nodes,
             }),
             mode: self.mode,
             ttl: Ttl::from_millis(u64::from(ttl)).unwrap_or(Ttl::MAX),
+            // A rate would round to nothing in so few ticks, so the whole margin is fixed.
             drift: Drift { rate_ppm: 0, fixed: ticks(margin) },
             node_timeout: ticks(if self.node_timeout > 0 { self.node_timeout } else { ttl }),
             extend: self.automatic.map(extend),
@@ -345,12 +355,31 @@ impl Settings {
         let Time::Timed { ttl, margin, .. } = self.time else { return None };
         let max_ttl = ttl.max(self.extended_ttl);
         let held = self.automatic.map_or(0, |automatic| automatic.max_hold);
+        // A TTL for the acquisition, one for each extension, and one for the release.
         Some(held + (self.faults.extend + 2) * max_ttl + 3 * margin)
+    }
+
+    pub(super) fn is_timed(&self) -> bool {
+        self.time != Time::Untimed
+    }
+
+    pub(super) fn has_partial_order(&self) -> bool {
+        self.reduction == Reduction::PartialOrder
+    }
+
+    /// The most ticks that a client's clock can miss during an attempt.
+    pub(super) fn max_slowness(&self) -> u8 {
+        if let Time::Timed { slow, .. } = self.time { slow } else { 0 }
+    }
+
+    /// The most ticks by which a key can expire early.
+    pub(super) fn max_fastness(&self) -> u8 {
+        if let Time::Timed { fast, .. } = self.time { fast } else { 0 }
     }
 
     /// Whether a holder's last check of its lease is a step of its own, so that a pause can follow it.
     pub(super) fn checks_before_write(&self) -> bool {
-        self.time != Time::Untimed && (self.faults.pause > 0 || self.faults.stop > 0)
+        self.is_timed() && (self.faults.pause > 0 || self.faults.stop > 0)
     }
 
     /// Whether this client is an agent.
@@ -374,7 +403,7 @@ impl Settings {
     /// can confirm a counter at that node. The model therefore lets the copying succeed at once, and gives
     /// each admitted node a key that belongs to the first client to confirm.
     pub fn abstracts_copies(&self) -> bool {
-        self.reduction >= Reduction::PartialOrder
+        self.has_partial_order()
     }
 
     /// The TTL of an extension by hand.

@@ -1,5 +1,7 @@
 //! The global state of the main model.
 
+use std::ops::Range;
+
 use redfence_proto::Timestamp;
 use redfence_proto::redlock::Session;
 
@@ -9,10 +11,15 @@ use super::joiner::Joiner;
 use super::link::{Link, to_u8};
 use super::node::Node;
 use super::settings::{MAX_NODES, Settings, Topology};
-use super::stateless::{LEASE, Lease, Stage};
+use super::stateless::{LEASE, LEASE_HOLDER, Lease, Stage};
 use super::takeover::Takeovers;
 
-/// What a client is doing with the lock.
+/// In [`Topology::Replaced`], the node that only client A lists.
+pub(super) const REPLACED: usize = 2;
+/// The node that the other clients list in its place.
+const REPLACEMENT: usize = 3;
+
+/// What a client is doing with the lock. The variants up to `Over` are in the order of a successful attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum App {
     /// Has not requested the lock yet.
@@ -122,10 +129,32 @@ impl<const N: usize> Client<N> {
         self.session.as_ref().is_some_and(|session| session.held().is_some())
     }
 
+    /// Whether the client can take a step: it has neither paused nor crashed.
+    pub(super) fn is_running(&self) -> bool {
+        self.pace == Pace::Running && self.app != App::Dead
+    }
+
+    /// Whether the client has a session that still expects a reply or a timer.
+    pub(super) fn has_active_session(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| !session.is_done())
+    }
+
+    /// Whether the client has a session that has nothing more to do.
+    pub(super) fn has_ended_session(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_done)
+    }
+
+    /// The largest counter in any reply to this attempt or an earlier one; 0 for none.
+    pub(super) fn largest_counter_seen(&self) -> u8 {
+        let in_this_attempt = self.session.as_ref().map_or(0, |session| to_u8(session.max_counter()));
+        self.max_counter.max(in_this_attempt)
+    }
+
     /// Whether its latest attempt is over.
     pub fn is_idle(&self) -> bool {
         match self.app {
             App::Idle | App::Over | App::Failed => true,
+            // A refused holder still has its lock to release.
             App::Fenced => !self.holds(),
             _ => false,
         }
@@ -133,9 +162,7 @@ impl<const N: usize> Client<N> {
 
     /// Whether an answer to this attempt still matters.
     pub fn listens(&self, attempt: u8) -> bool {
-        self.app != App::Dead
-            && self.attempt == attempt
-            && self.session.as_ref().is_some_and(|session| !session.is_done())
+        self.app != App::Dead && self.attempt == attempt && self.has_active_session()
     }
 }
 
@@ -149,6 +176,8 @@ pub struct Resource {
 }
 
 /// Violations so far, one flag for each invariant that concerns transitions rather than states.
+///
+/// stateright checks a property on states only, so the step that violates such an invariant sets its flag for good.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Breaches {
     /// Two acquisitions won with one token, or a later one with a smaller token.
@@ -178,6 +207,7 @@ pub struct Breaches {
 impl Breaches {
     /// Packs the flags into one word, for hashing.
     pub(super) fn bits(self) -> u16 {
+        // Destructure, so that a new flag does not compile until it is hashed.
         let Self {
             token,
             takeover,
@@ -302,7 +332,8 @@ impl<const N: usize, const C: usize> State<N, C> {
     pub fn new(settings: &Settings) -> Self {
         let node = |index: usize| {
             let counter = settings.counters[index.min(MAX_NODES - 1)];
-            let is_new = settings.fresh || (settings.topology, index) == (Topology::Replaced, 3);
+            let is_replacement = settings.topology == Topology::Replaced && index == REPLACEMENT;
+            let is_new = settings.fresh || is_replacement;
             if is_new { Node::default() } else { Node::member(settings, counter) }
         };
         let nodes = std::array::from_fn(node);
@@ -330,14 +361,45 @@ impl<const N: usize, const C: usize> State<N, C> {
         state
     }
 
+    pub(super) fn client(&self, id: u8) -> &Client<N> {
+        &self.clients[usize::from(id)]
+    }
+
+    pub(super) fn client_mut(&mut self, id: u8) -> &mut Client<N> {
+        &mut self.clients[usize::from(id)]
+    }
+
+    pub(super) fn node(&self, id: u8) -> &Node {
+        &self.nodes[usize::from(id)]
+    }
+
+    pub(super) fn node_mut(&mut self, id: u8) -> &mut Node {
+        &mut self.nodes[usize::from(id)]
+    }
+
+    /// A client's connection to the node at this position of its list.
+    pub(super) fn link(&self, client: u8, node: u8) -> &Link {
+        &self.links[usize::from(client)][usize::from(node)]
+    }
+
+    pub(super) fn link_mut(&mut self, client: u8, node: u8) -> &mut Link {
+        &mut self.links[usize::from(client)][usize::from(node)]
+    }
+
+    /// How many nodes have a key of this client.
+    pub(super) fn keys_of(&self, client: usize) -> usize {
+        self.nodes.iter().filter(|node| node.signer.is_of(client)).count()
+    }
+
     /// The node that a client reaches at this position of its node list.
     pub fn meant(&self, client: usize, at: usize) -> usize {
         match self.topology {
             Topology::OneNodeEach => at,
             Topology::OneNodeTwice => at.min(N - 2),
+            // The lists are 0 to 2 and 2 to 4.
             Topology::OwnLists => at + 2 * client,
-            // Positions 2 and 3 are swapped; position 3 receives no requests.
-            Topology::Replaced if client > 0 && at >= 2 => 5 - at,
+            // The two nodes swap their positions. A list has three, so the last receives no requests.
+            Topology::Replaced if client > 0 && at >= REPLACED => REPLACED + REPLACEMENT - at,
             Topology::Replaced => at,
         }
     }
@@ -359,11 +421,7 @@ impl<const N: usize, const C: usize> State<N, C> {
 
     /// The largest token won, 0 if none.
     pub fn largest_token(&self) -> u8 {
-        #[allow(clippy::cast_possible_truncation)]
-        match self.issued {
-            0 => 0,
-            issued => 63 - issued.leading_zeros() as u8,
-        }
+        self.issued.checked_ilog2().map_or(0, |bit| to_u8(bit.into()))
     }
 
     /// The clients that have a valid lease, either by their own clock or as reported to an agent.
@@ -374,8 +432,10 @@ impl<const N: usize, const C: usize> State<N, C> {
         let is_protected = self.lease.stage <= Stage::Granted || self.breaches.finality;
         (0..C).filter(move |&index| {
             let client = &self.clients[index];
-            let is_known = index == 0 && client.attempt == LEASE.attempt();
-            client.in_validity() && (is_protected || !is_known) || index == 0 && self.lease.promised > 0
+            let is_known_to_agents = index == LEASE_HOLDER && client.attempt == LEASE.attempt();
+            let is_given_up = is_known_to_agents && !is_protected;
+            let is_promised = index == LEASE_HOLDER && self.lease.promised > 0;
+            (client.in_validity() && !is_given_up) || is_promised
         })
     }
 }
@@ -383,4 +443,14 @@ impl<const N: usize, const C: usize> State<N, C> {
 /// The time that a session reads from a client's clock.
 pub(super) fn timestamp(clock: i8) -> Timestamp {
     Timestamp::from_millis(u64::from(clock.max(0).unsigned_abs()))
+}
+
+/// The inverse of [`timestamp`]. One tick is a millisecond.
+pub(super) fn to_ticks(time: Timestamp) -> u8 {
+    to_u8(time.as_micros() / 1_000)
+}
+
+/// The numbers by which actions refer to so many clients, nodes or joiners.
+pub(super) fn ids(count: usize) -> Range<u8> {
+    0..to_u8(count as u64)
 }

@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::faults::Fault;
 use super::owner::Signer;
 
-/// The owner of the lease that agents act on.
+/// The client whose lease agents act on, which is A.
+pub(super) const LEASE_HOLDER: usize = 0;
+
+/// The owner of the lease that agents act on: that client's first attempt.
 pub const LEASE: Signer = Signer::new(0, 1);
 
 /// A round by owner value.

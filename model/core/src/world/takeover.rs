@@ -32,31 +32,32 @@ impl<const N: usize> Takeovers<N> {
 
     /// Records a win, and returns whether its token is correctly ordered with all earlier ones.
     pub(super) fn won(&mut self, owner: Signer, token: u8) -> bool {
-        let in_order = |&(other, other_token): &(Signer, u8)| {
+        let has_larger_token = |later: u8, earlier: u8| {
             let token_of = |token: u8| FencingToken::from_wire(u64::from(token));
-            let (mut after, mut before) = (0, 0);
-            for grants in &self.grants {
-                let position = |wanted: Signer| grants.iter().position(|signer| *signer == wanted);
-                match (position(owner), position(other)) {
-                    (Some(own_position), Some(other_position)) if own_position > other_position => after += 1,
-                    (Some(_), Some(_)) => before += 1,
-                    _ => {}
-                }
-            }
-            match (after, before) {
-                (0, 0) => true,
-                (_, 0) => {
-                    invariants::token_order(token_of(token), false, Some(token_of(other_token))).is_ok()
-                }
-                (0, _) => {
-                    invariants::token_order(token_of(other_token), false, Some(token_of(token))).is_ok()
-                }
-                _ => true,
-            }
+            invariants::token_order(token_of(later), false, Some(token_of(earlier))).is_ok()
         };
-        let is_ordered = self.won.iter().all(in_order);
+        let is_ordered = self.won.iter().all(|&(other, other_token)| {
+            if self.has_taken_over(owner, other) {
+                has_larger_token(token, other_token)
+            } else if self.has_taken_over(other, owner) {
+                has_larger_token(other_token, token)
+            } else {
+                // Each was first at some node, so either order is allowed.
+                true
+            }
+        });
         self.won.push((owner, token));
         is_ordered
+    }
+
+    /// Whether `later` was granted after `earlier` at every node that granted both, and there is such a node.
+    fn has_taken_over(&self, later: Signer, earlier: Signer) -> bool {
+        let is_later_at = |grants: &Vec<Signer>| {
+            let position = |wanted: Signer| grants.iter().position(|signer| *signer == wanted);
+            Some(position(later)? > position(earlier)?)
+        };
+        let mut common_nodes = self.grants.iter().filter_map(is_later_at).peekable();
+        common_nodes.peek().is_some() && common_nodes.all(|is_later| is_later)
     }
 
     /// Hashes the grants at a node, with clients renumbered by `permutation`.
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_later_grant_at_every_common_node_needs_the_larger_token() {
-        let (one, other) = (Signer::new(0, 1), Signer::new(1, 1));
+        let one = Signer::new(0, 1);
+        let other = Signer::new(1, 1);
         let after = |nodes: &[(usize, Signer)], first: (Signer, u8), second: (Signer, u8)| {
             let mut takeovers = Takeovers::<3>::default();
             nodes.iter().for_each(|(node, owner)| takeovers.granted(*node, *owner));

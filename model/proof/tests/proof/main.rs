@@ -88,8 +88,10 @@ fn trial(name: String, test: impl FnOnce() -> Result<(), String> + Send + 'stati
 
 fn missing_solver(prover: Prover, reason: String) -> Trial {
     let is_required = std::env::var_os("REDFENCE_REQUIRE_LIVE").is_some_and(|value| value == "1");
-    Trial::ignorable_test(format!("every_test_of_{prover}"), move || match is_required {
-        true => Err(format!("REDFENCE_REQUIRE_LIVE is set, but {reason}").into()),
-        false => Ok(Completion::ignored_with(reason)),
+    Trial::ignorable_test(format!("every_test_of_{prover}"), move || {
+        if is_required {
+            return Err(format!("REDFENCE_REQUIRE_LIVE is set, but {reason}").into());
+        }
+        Ok(Completion::ignored_with(reason))
     })
 }

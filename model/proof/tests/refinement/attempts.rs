@@ -40,7 +40,8 @@ pub(crate) fn has_won(
     token: u64,
     epochs: impl IntoIterator<Item = i64>,
 ) -> Result<bool, String> {
-    let (a, v) = (index(attempt), to_i64(token));
+    let a = index(attempt);
+    let v = to_i64(token);
     for epoch in epochs {
         let voters = (0..quorum.nodes()).map(index).filter(|&n| world.value("said", &[a, n, v, epoch]) != 0);
         let nodes = voters.fold(0_i64, |nodes, node| nodes | 1 << node);
@@ -67,7 +68,9 @@ fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, Str
     let quorum = Quorum::of([3, 4, 5, 7][rng.usize(..4)]);
     let config = config(quorum, mutants);
     let mut world = World::new(rules, &[("Node", quorum.nodes()), ("Attempt", 1), ("Epoch", 3)]);
-    let (mut out, mut won, mut now) = (Vec::new(), false, 0);
+    let mut out = Vec::new();
+    let mut won = false;
+    let mut now = 0;
     let mut rounds = vec![Round::Grant, Round::Grant, Round::Confirm];
     let mut session: Session = Session::new(&config, owner(0), 0, Timestamp::ORIGIN, &mut out);
     for _ in 0..30 {

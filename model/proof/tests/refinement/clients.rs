@@ -76,17 +76,20 @@ impl System<'_> {
 
     fn start(&mut self, role: Role, owner: Owner, ttl: Ttl, hint: u64) -> Result<usize, String> {
         let auto = AutoExtend { interval: ttl.as_duration() / 3, max_hold: Duration::from_secs(6) };
-        let (extend, node_timeout) = (self.rng.bool().then_some(auto), Duration::from_millis(200));
+        let extend = self.rng.bool().then_some(auto);
+        let node_timeout = Duration::from_millis(200);
         let config = Config { ttl, extend, node_timeout, ..config(self.quorum, self.mutants) };
         let ending = if self.rng.bool() { Ending::Released } else { Ending::Broken };
-        let (now, mut out) = (Timestamp::ORIGIN, Vec::new());
+        let now = Timestamp::ORIGIN;
+        let mut out = Vec::new();
         let session = match role {
             Role::Holder => Session::new(&config, owner, hint, now, &mut out),
             Role::Renew => Session::renew(&config, owner, now, &mut out),
             Role::Check => Session::check(&config, owner, now, &mut out),
             Role::End => Session::end(&config, owner, ending, now, &mut out),
         };
-        let (client, list) = (self.clients.len(), self.random_list());
+        let client = self.clients.len();
+        let list = self.random_list();
         self.clients.push(Client { session, config, role, list, now: 0, token: None });
         self.record(TraceEvent::SessionStarted { role, owner })?;
         self.outputs(client, out)?;
@@ -111,7 +114,8 @@ impl System<'_> {
             let Client { list, now, token, .. } = &mut self.clients[client];
             let trace_event = match output {
                 Output::Send { to, round, operation } => {
-                    let (from, payload) = (Sender::Client(client, round), Payload::Operation(operation));
+                    let from = Sender::Client(client, round);
+                    let payload = Payload::Operation(operation);
                     let message = |node| Message::new(from, node, payload.clone());
                     self.in_flight.extend(to.iter().map(|node| message(list[node.index()])));
                     TraceEvent::Sent { client, round, operation }

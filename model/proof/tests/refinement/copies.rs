@@ -36,7 +36,8 @@ fn check_one(rules: &Rules, mutants: Mutants, seed: u64) -> Result<StepCounts, S
     let nodes = [3, 3, 3, 4, 5, 5][rng.usize(..6)];
     let addresses = if rng.bool() { Addresses::Shared } else { Addresses::Separate };
     let mut system = System::with_spares(mutants, nodes, addresses, seed)?;
-    (system.lists_differ, system.has_clocks) = (true, rng.bool());
+    system.lists_differ = true;
+    system.has_clocks = rng.bool();
     system.run(STEPS_PER_EXECUTION)?;
     replay(rules, system.quorum, &system.trace)
 }

@@ -75,8 +75,9 @@ impl<'t> Replay<'t> {
             ("Round", rounds.len()),
             ("Run", runs.len() + 1),
         ];
-        let (world, origin, max_ttls) =
-            (World::new(rules, &sizes), index(runs.len()), vec![0; quorum.nodes()]);
+        let world = World::new(rules, &sizes);
+        let origin = index(runs.len());
+        let max_ttls = vec![0; quorum.nodes()];
         let (best_round, tombstones_read, counts) = Default::default();
         let mut replay =
             Self { world, rounds, runs, attempts, max_ttls, best_round, tombstones_read, counts };
@@ -176,8 +177,8 @@ impl<'t> Replay<'t> {
         let best_round = if remaining(earlier)? > remaining(r)? { earlier } else { r };
         if let Event::Acquired { valid_until, .. } | Event::Extended { valid_until, .. } = event {
             // One comparison of the validities suffices, because both now count down on the client's clock.
-            let (believed, proved) =
-                (to_i64(valid_until.since(now).as_micros() as u64), 10 * remaining(best_round)?);
+            let believed = to_i64(valid_until.since(now).as_micros() as u64);
+            let proved = 10 * remaining(best_round)?;
             let is_over = believed == 0 && round.role != Role::Holder;
             ensure(is_over || (proved > 0 && believed <= proved), || {
                 format!("the lease is believed valid for {believed} us, and proved for {proved} us")
@@ -396,7 +397,8 @@ impl<'t> Replay<'t> {
     }
 
     fn compare(&self, node: usize, state: &Server) -> Result<(), String> {
-        let (n, record) = (index(node), record_after_handshake(&state.state));
+        let n = index(node);
+        let record = record_after_handshake(&state.state);
         let ensure_equal = |name: &str, point: &[i64], actual: i64| {
             let expected = self.world.value(name, point);
             ensure(actual == expected, || format!("`{name}` of {point:?} is {actual}, should be {expected}"))

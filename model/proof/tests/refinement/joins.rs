@@ -81,7 +81,9 @@ impl Joiner {
 
     /// Returns the latest step's requests, and the trace event if the run closes with this step.
     fn apply_step(&mut self) -> Result<(Vec<Message>, Option<TraceEvent>), String> {
-        let (mut requests, mut claims, mut raises) = (Vec::new(), 0, 0);
+        let mut requests = Vec::new();
+        let mut claims = 0;
+        let mut raises = 0;
         for (node, command) in self.pump.commands() {
             if let Command::Join { request, .. } = command {
                 if let Request::Claim { epoch } | Request::Admit { epoch, .. } = request {
@@ -153,7 +155,8 @@ impl System<'_> {
         let list = self.random_list();
         settings.places = list.iter().map(|host| self.address_digest(*host)).collect();
         if !self.clients.is_empty() && self.rng.bool() {
-            (settings.cap, settings.remembered) = (self.random_ttl(), self.random_ttl().as_millis());
+            settings.cap = self.random_ttl();
+            settings.remembered = self.random_ttl().as_millis();
         }
         self.record(TraceEvent::JoinStarted(settings.clone()))?;
         self.joiners.push(Joiner::new(run, settings, list, &mut self.rng));
@@ -248,9 +251,12 @@ fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, Str
     token_rules.runs = (1..=OWN_EPOCH).map(|epoch| (epoch, to_i64(epoch))).collect();
     let mut nodes = vec![Server::default(); quorum.nodes()];
     // Less interference lets the join reach its later steps more often.
-    let (interfere_one_in, is_new) = (rng.u8(2..40), rng.u8(..3) == 0);
-    for (node, state) in nodes.iter_mut().enumerate().filter(|_| !is_new) {
-        token_rules.set_node_state(node, randomize(&mut state.state, rng));
+    let interfere_one_in = rng.u8(2..40);
+    let is_new = rng.u8(..3) == 0;
+    if !is_new {
+        for (node, state) in nodes.iter_mut().enumerate() {
+            token_rules.set_node_state(node, randomize(&mut state.state, rng));
+        }
     }
     let settings = settings(quorum, OWN_EPOCH, mutants, rng);
     let mut joiner = Joiner::new(OWN_EPOCH as usize, settings, (0..nodes.len()).collect(), rng);

@@ -31,7 +31,8 @@ impl System<'_> {
         seed: u64,
     ) -> Result<Self, String> {
         let mut system = Self::new(None, mutants, nodes, seed);
-        (system.trusts_restarts, system.addresses) = (false, Some(addresses));
+        system.trusts_restarts = false;
+        system.addresses = Some(addresses);
         system.nodes.resize(2 * nodes, Server::default());
         system.run_whole_join()?;
         Ok(system)

@@ -106,7 +106,12 @@ fn every_join_takes_proved_steps_whatever_happens_to_the_nodes_between_them() {
 fn every_execution_follows_the_token_rules() {
     let rules = rules();
     let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut wins, mut later, mut restored, mut joined, mut bootstrapped, mut catch_ups) = (0, 0, 0, 0, 0, 0);
+    let mut wins = 0;
+    let mut later = 0;
+    let mut restored = 0;
+    let mut joined = 0;
+    let mut bootstrapped = 0;
+    let mut catch_ups = 0;
     for seed in 0..1_500 {
         let system = run(Some(&rules), Mutants::NONE, seed).unwrap();
         let token_rules = system.token_rules.expect("it was given the rules");
@@ -158,7 +163,9 @@ fn many_more_executions_keep_to_the_exclusion_rules() {
 
 /// Runs all checks in small batches, and prints the first step of the mutant that is not proved.
 fn survives(mutant: Mutant, batches: u64) -> bool {
-    let (token_rules, exclusion, mutants) = (rules(), exclusion_rules(), Mutants::only(mutant));
+    let token_rules = rules();
+    let exclusion = exclusion_rules();
+    let mutants = Mutants::only(mutant);
     let seats = copies::rules();
     let found = (0..batches).try_for_each(|batch| {
         let seeds = 3 * batch..3 * batch + 3;

@@ -31,7 +31,8 @@ pub(crate) struct InferredRound {
 }
 
 pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<InferredRound> {
-    let (mut roles, mut rounds) = (Vec::new(), Vec::<InferredRound>::new());
+    let mut roles = Vec::new();
+    let mut rounds = Vec::<InferredRound>::new();
     for (at, trace_event) in trace.iter().enumerate() {
         let find = |rounds: &[InferredRound], client, round| {
             rounds.iter().position(|one| (one.client, one.round) == (client, round))
@@ -39,7 +40,8 @@ pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<Inferred
         match *trace_event {
             TraceEvent::SessionStarted { role, .. } => roles.push(role),
             TraceEvent::Sent { client, round, operation } if find(&rounds, client, round).is_none() => {
-                let (role, start) = (roles[client], at);
+                let role = roles[client];
+                let start = at;
                 let (owner, ttl) = match operation {
                     Operation::Acquire { owner, ttl, .. } | Operation::Renew { owner, ttl } => {
                         (owner, ttl.as_millis())
@@ -51,7 +53,8 @@ pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<Inferred
                     }
                     _ => continue,
                 };
-                let (quorum, replies) = ((1 << quorum.nodes()) - 1, Vec::new());
+                let quorum = (1 << quorum.nodes()) - 1;
+                let replies = Vec::new();
                 rounds.push(InferredRound {
                     client,
                     round,
@@ -125,7 +128,9 @@ impl InferredRound {
             (nodes.get(quorum.needed() - 1).map(|(_, (_, number))| *number), nodes.len(), epoch, nodes)
         });
         let Some((shortest, _, epoch, mut nodes)) = ranked.max() else { return };
-        if let Some(shortest) = shortest.filter(|_| self.win.is_some()) {
+        if let Some(shortest) = shortest
+            && self.win.is_some()
+        {
             // A check is a round whose TTL is the shortest remaining TTL that its quorum reported.
             if self.role == Role::Check {
                 nodes.truncate(quorum.needed());
@@ -133,6 +138,7 @@ impl InferredRound {
             }
             self.quorum = nodes.iter().map(|(node, _)| 1 << node).sum();
         }
-        (self.epoch, self.replies) = (Some(epoch), nodes.iter().map(|(_, (at, _))| *at).collect());
+        self.epoch = Some(epoch);
+        self.replies = nodes.iter().map(|(_, (at, _))| *at).collect();
     }
 }

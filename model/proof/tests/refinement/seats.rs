@@ -57,7 +57,9 @@ struct Replay<'t> {
 
 impl<'t> Replay<'t> {
     fn new(rules: &'t Rules, quorum: Quorum, trace: &'t [TraceEvent], wins: &'t [Win]) -> Self {
-        let (mut epochs, mut admissions, mut admitted) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut epochs = Vec::new();
+        let mut admissions = Vec::new();
+        let mut admitted = BTreeSet::new();
         for (at, trace_event) in trace.iter().enumerate() {
             if let TraceEvent::JoinStarted(settings) = trace_event {
                 epochs.push(settings.plan.epoch);
@@ -167,7 +169,8 @@ impl<'t> Replay<'t> {
         } else if let TraceEvent::Executed(executed) = trace_event
             && win.replies.contains(&at)
         {
-            let (s, expiry) = (self.server(executed)?, self.expiry(&executed.after, owner(win.owner)));
+            let s = self.server(executed)?;
+            let expiry = self.expiry(&executed.after, owner(win.owner));
             self.step(
                 if win.token.is_some() { "vote" } else { "accept" },
                 &[("R", r), ("S", s), ("L", expiry)],
@@ -182,7 +185,8 @@ impl<'t> Replay<'t> {
         if record_after_handshake(&after.state).epoch.is_none() {
             return self.on_request_without_vote(executed);
         }
-        let (s, (j, _)) = (self.server(executed)?, self.membership(after)?);
+        let s = self.server(executed)?;
+        let (j, _) = self.membership(after)?;
         let is_own_run = matches!(executed.from, Sender::Join(run) if index(run) == j);
         if self.has_successor(s) {
             self.count("superseded voter");

@@ -22,7 +22,8 @@ const EPOCHS: u64 = 5;
 pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, steps: usize) -> Result<(), String> {
     let mut rng = Rng::with_seed(seed);
     for step in 0..steps {
-        let (mut before, request) = (Server::new(random_node(&mut rng)), random_request(&mut rng));
+        let mut before = Server::new(random_node(&mut rng));
+        let request = random_request(&mut rng);
         before.quarantine = u64::from(rng.u8(..8) == 0);
         before.tombstones.extend((rng.u8(..8) == 0).then(|| (owner(0), (Ending::Broken, 9))));
         // A restarted server gets a handshake before any lock operation.
@@ -85,7 +86,8 @@ fn random_node(rng: &mut Rng) -> NodeState {
 fn random_request(rng: &mut Rng) -> Payload {
     let owner = owner(rng.usize(..OWNERS));
     let ttl = Ttl::from_millis(rng.u64(1..9)).expect("a TTL");
-    let (from, epoch) = (rng.u64(1..=EPOCHS), rng.u64(1..=EPOCHS + 1));
+    let from = rng.u64(1..=EPOCHS);
+    let epoch = rng.u64(1..=EPOCHS + 1);
     let counter = random_counter(rng);
     let tombstone = Tombstone { ending: Ending::Released, ttl, unless: rng.bool().then_some(from) };
     let value = if rng.u8(..4) == 0 { Owner::CONFLICT } else { owner };

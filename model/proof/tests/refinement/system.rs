@@ -91,7 +91,8 @@ pub(crate) enum Delivery {
 impl<'r> System<'r> {
     /// Creates a system whose nodes are not bootstrapped.
     pub(crate) fn new(token_rules: Option<&'r Rules>, mutants: Mutants, nodes: usize, seed: u64) -> Self {
-        let (quorum, mut rng) = (Quorum::of(nodes), Rng::with_seed(seed));
+        let quorum = Quorum::of(nodes);
+        let mut rng = Rng::with_seed(seed);
         Self {
             token_rules: token_rules.map(|rules| TokenRules::new(rules, quorum, MAX_ATTEMPTS, MAX_JOINS)),
             trace: Vec::new(),
@@ -315,7 +316,8 @@ impl<'r> System<'r> {
             Delivery::ReplyLost => self.execute(node, late_sender, payload, lineage.as_ref())?.and(None),
             Delivery::Normal | Delivery::Duplicated => self.execute(node, from, payload, lineage.as_ref())?,
         };
-        if let (Delivery::Duplicated, Sender::Client(client, round)) = (delivery, from)
+        if let Delivery::Duplicated = delivery
+            && let Sender::Client(client, round) = from
             && round.sets_key()
         {
             self.handle_input(client, Input::Resent(self.position(node)))?;
@@ -358,7 +360,9 @@ impl<'r> System<'r> {
             Payload::Command(ref command) => {
                 let mut response =
                     after.execute_with_lineage(command, lineage.cloned(), self.page_size, self.mutants);
-                if let (Response::Probed(probe), true) = (&mut response, self.has_clocks) {
+                if self.has_clocks
+                    && let Response::Probed(probe) = &mut response
+                {
                     probe.time = self.rng.u64(1 << 50..1 << 51);
                 }
                 (Exchange::Command(command.clone(), response.clone()), Payload::Response(response))

@@ -85,8 +85,8 @@ impl<'r> TokenRules<'r> {
                 .try_for_each(|(n, _)| self.step("end", &[("N", n)])),
             TraceEvent::KeyEvicted { node } => self.step("end", &[("N", index(node))]),
             TraceEvent::CountersRaised { node, ref after } => {
-                let (counter, high) =
-                    (to_i64(after.state.counter), after.state.record.high.map_or(0, to_i64));
+                let counter = to_i64(after.state.counter);
+                let high = after.state.record.high.map_or(0, to_i64);
                 self.step("neighbour", &[("N", index(node)), ("V", counter), ("H", high)])
             }
         }
@@ -144,7 +144,8 @@ impl<'r> TokenRules<'r> {
 
     /// Takes the step that corresponds to an executed request, if any, and compares the resulting states.
     pub(crate) fn follow(&mut self, executed: &ExecutedRequest) -> Result<(), String> {
-        let (n, after) = (index(executed.node), &executed.after.state);
+        let n = index(executed.node);
+        let after = &executed.after.state;
         match executed.exchange {
             Exchange::Operation(operation, Ok(reply)) => self.on_operation(n, operation, reply, after)?,
             Exchange::Command(ref command, Response::Probed(ref probe)) => {
@@ -258,7 +259,8 @@ impl<'r> TokenRules<'r> {
         reported: Record,
     ) -> Result<(), String> {
         let holds = |function| self.world.value(function, &[run]) != 0;
-        let (closed, first) = (holds("closed"), holds("first"));
+        let closed = holds("closed");
+        let first = holds("first");
         let claim = reported.joining.map(|epoch| self.run(epoch)).transpose()?;
         match request {
             None if first && claim == Some(run) => self.step("second-look", &[("R", run), ("N", n)]),
@@ -311,10 +313,8 @@ impl<'r> TokenRules<'r> {
 
 /// The node record as it is after a handshake, which removes the vote and the claim of a restarted node.
 pub(crate) fn record_after_handshake(state: &NodeState) -> Record {
-    let Record { epoch, joining, terms, .. } = state.record;
-    let loses_vote = state.restarted && !terms.is_some_and(|terms| terms.trusts_restarts);
-    let kept = |value: Option<u64>| value.filter(|_| !loses_vote);
-    Record { epoch: kept(epoch), joining: kept(joining), ..state.record }
+    let loses_vote = state.restarted && !state.record.terms.is_some_and(|terms| terms.trusts_restarts);
+    if loses_vote { Record { epoch: None, joining: None, ..state.record } } else { state.record }
 }
 
 pub(crate) fn ensure(is_true: bool, message: impl FnOnce() -> String) -> Result<(), String> {

@@ -26,7 +26,10 @@ pub(crate) struct Win {
 pub(crate) fn wins(trace: &[TraceEvent], quorum: Quorum) -> Vec<Win> {
     let mut wins = Vec::new();
     for InferredRound { client, role, owner, ttl, start, win, replies, .. } in infer_rounds(trace, quorum) {
-        let Some(end) = win.filter(|_| role != Role::End) else { continue };
+        if role == Role::End {
+            continue;
+        }
+        let Some(end) = win else { continue };
         wins.push(Win { owner, token: None, ttl, start, end, replies });
         if let TraceEvent::Reported { event: Event::Acquired { token: Some(token), .. }, .. } = trace[end] {
             let replies = votes(&trace[..end], client, token.get());

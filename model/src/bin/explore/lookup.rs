@@ -10,9 +10,10 @@ use crate::output::USAGE_ERROR;
 
 /// A scenario of any model, or a question.
 pub(crate) fn find_scenario(name: &str) -> Result<Entry, ExitCode> {
-    let found = match question::is_question(name) {
-        true => question::find(name).map(Entry::from),
-        false => registry::find(name).map_err(Error::Unknown),
+    let found = if question::is_question(name) {
+        question::find(name).map(Entry::from)
+    } else {
+        registry::find(name).map_err(Error::Unknown)
     };
     found.map_err(|error| {
         let base = question::base_name(name);
@@ -38,8 +39,8 @@ fn report_unknown(what: &str, name: &str, suggestions: &[&str], fallback_hint: &
 
 /// The property that the user named, or the scenario's main one.
 pub(crate) fn select_property(entry: &Entry, property: Option<&str>) -> Result<Finding, ExitCode> {
-    let (name, all): (_, Vec<&str>) =
-        (entry.name, entry.expect.iter().map(|expect| expect.property).collect());
+    let name = entry.name;
+    let all: Vec<&str> = entry.expect.iter().map(|expect| expect.property).collect();
     let found = property.map_or_else(|| entry.main_property(), |property| entry.property(property));
     let Some(found) = found else {
         let property = property.unwrap_or_default();

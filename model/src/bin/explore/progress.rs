@@ -20,7 +20,8 @@ impl ProgressLine {
     /// Starts showing the progress of the searches that use `control`.
     pub(crate) fn start(title: String, control: &Control) -> Self {
         let done = Arc::new(AtomicBool::new(false));
-        let (ended, progress) = (done.clone(), control.progress.clone());
+        let ended = done.clone();
+        let progress = control.progress.clone();
         let thread = std::thread::spawn(move || show(&title, &progress, &ended));
         Self { done, thread: Some(thread) }
     }

@@ -220,9 +220,8 @@ impl Layout {
                 let Some(client) = self.clients.iter().position(|client| *client == owner) else { continue };
                 let last = trace.moment(trace.steps.len());
                 let node_state = last.nodes.iter().find(|node_state| node_state.lane == *lane);
-                let left = node_state
-                    .and_then(|node_state| node_state.key.as_ref()?.left)
-                    .filter(|_| span.to.is_none());
+                let last_left = node_state.and_then(|node_state| node_state.key.as_ref()?.left);
+                let left = if span.to.is_none() { last_left } else { None };
                 let left = left.map(|left| display_time(trace, left));
                 keys.push(KeySpan { node, client, attempt, span, left });
             }
@@ -243,7 +242,8 @@ impl Layout {
                 let mut nodes: Vec<usize> = self.keys.iter().filter(before).map(|key| key.node).collect();
                 nodes.dedup();
                 let last = of(trace.moment(trace.steps.len()));
-                let left = last.and_then(|client| client.validity_left).filter(|_| span.to.is_none());
+                let last_left = last.and_then(|client| client.validity_left);
+                let left = if span.to.is_none() { last_left } else { None };
                 let left = left.map(|left| display_time(trace, left));
                 validities.push(ValiditySpan { client, span, nodes, left });
             }

@@ -59,7 +59,8 @@ pub fn sliced(trace: &Trace, options: Options<'_>) -> Html {
 }
 
 fn slice(layout: &Layout, class: &str, role: &str, rows: Range<i32>, content: &Html) -> Html {
-    let (width, height) = (layout.width, rows.end - rows.start);
+    let width = layout.width;
+    let height = rows.end - rows.start;
     html! {
         svg xmlns="http://www.w3.org/2000/svg" class=(class) role=(role)
             viewBox=(format!("0 {} {width} {height}", rows.start)) width=(width) height=(height) { (content) }

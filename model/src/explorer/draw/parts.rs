@@ -191,9 +191,8 @@ fn label<'a>(trace: &Trace, message: &'a Message) -> &'a str {
 }
 
 fn arrow(layout: &Layout, message: &Message, label: &str) -> Html {
-    let (Some(from), Some(to)) = (layout.x(&message.from), layout.x(&message.to)) else {
-        return html! {};
-    };
+    let Some(from) = layout.x(&message.from) else { return html! {} };
+    let Some(to) = layout.x(&message.to) else { return html! {} };
     let owner = [&message.from, &message.to].map(|lane| layout.colour(lane)).concat();
     let top = layout.y(message.sent);
     let direction = if to > from { 1 } else { -1 };
@@ -232,7 +231,8 @@ fn to_resource(layout: &Layout, message: &Message) -> bool {
 
 /// The head of an arrow, turned along it.
 fn arrowhead(from: i32, top: i32, to: i32, bottom: i32) -> Html {
-    let (dx, dy) = (f64::from(to - from), f64::from(bottom - top));
+    let dx = f64::from(to - from);
+    let dy = f64::from(bottom - top);
     let angle = dy.atan2(dx).to_degrees().round();
     html! {
         path class="head" d="M 0 0 l -9 -4 l 0 8 z" transform=(format!("translate({to} {bottom}) rotate({angle})")) {}

@@ -21,7 +21,9 @@ pub fn line(outcome: &Outcome) -> String {
     for expect in outcome.unmet() {
         let _ = write!(text, "\n      expected: {}", format_finding(expect));
     }
-    if let Some(states) = outcome.entry.states.filter(|_| !outcome.states_are_right()) {
+    if let Some(states) = outcome.entry.states
+        && !outcome.states_are_right()
+    {
         let _ = write!(text, "\n      expected: {states} states");
     }
     text

@@ -78,7 +78,8 @@ fn page(number: usize, lesson: &Lesson, runs: &[Run; 2]) -> String {
     for (side, run) in sides.iter().zip(runs) {
         let _ = write!(text, "\n## {}\n\n{}", side.title, table(run));
     }
-    let (property, repair) = (lesson.property.as_str(), sides[1].scenario);
+    let property = lesson.property.as_str();
+    let repair = sides[1].scenario;
     let _ = write!(
         text,
         "\n## Conclusion\n\n{conclusion}\n\nA search of the repair, [`{repair}`](../concepts/model.md#scenarios), \

@@ -103,10 +103,12 @@ impl MessageLog {
         (at, node): (usize, u8),
     ) {
         let Transition { number, before, action, after, .. } = *transition;
-        let (old, new): (&Link, &Link) = (&before.clients[index].links[at], &after.clients[index].links[at]);
+        let old: &Link = &before.clients[index].links[at];
+        let new: &Link = &after.clients[index].links[at];
         let mut connection = std::mem::take(&mut self.connections[index][at]);
         let current = connection.current;
-        let (from, to) = (client_lane(client), node_lane(before.clients[index].meant[at]));
+        let from = client_lane(client);
+        let to = node_lane(before.clients[index].meant[at]);
         let is_this_link = |who: u8, at: u8| (who, at) == (client, node);
         // Find the index for a new late request. The log must use the link's sorted order, because
         // `Action::Late` selects a request by that index.
@@ -214,7 +216,8 @@ impl MessageLog {
         for (index, joiner) in (0..after.joiners.len()).zip(0u8..) {
             for at in 0..after.nodes.len() {
                 let is_this_link = |who: u8, node: u8| (who, usize::from(node)) == (joiner, at);
-                let (old, new) = (before.joiners[index].call(at), after.joiners[index].call(at));
+                let old = before.joiners[index].call(at);
+                let new = after.joiners[index].call(at);
                 let call = self.joiner_requests[index][at];
                 let arrived = match action {
                     Action::Joiner(joiner, JoinerAction::Ask(node)) => is_this_link(joiner, node),
@@ -250,7 +253,9 @@ impl MessageLog {
                 } else if old.is_some() && new.is_none() {
                     self.mark_lost(call, number);
                 }
-                if let Some(request) = new.filter(|_| arrived || new != old) {
+                if let Some(request) = new
+                    && (arrived || new != old)
+                {
                     let from = joiner_name(joiner);
                     self.joiner_requests[index][at] =
                         Some(self.send(from, node_lane(at), commanded(request), number));

@@ -28,8 +28,12 @@ pub(super) fn moment(scenario: &Scenario, position: &dyn Position, at: u64) -> M
         .map(|p| p.name());
     let mut clients: Vec<_> =
         (0u8..).zip(&state.clients).map(|(id, model_client)| client(id, model_client, timed)).collect();
-    if let (Some(holder), left @ 1..) = (clients.first_mut(), u64::from(state.lease.promised)) {
-        (holder.in_validity, holder.validity_left) = (true, holder.validity_left.max(Some(left)));
+    let left = u64::from(state.lease.promised);
+    if left > 0
+        && let Some(holder) = clients.first_mut()
+    {
+        holder.in_validity = true;
+        holder.validity_left = holder.validity_left.max(Some(left));
         holder.words += &format!(", lease promised for {left}ms");
     }
     Moment {
@@ -72,9 +76,12 @@ fn client(id: u8, model_client: &ClientSnapshot, timed: bool) -> Client {
         .into(),
         holds: model_client.held.is_some(),
         in_validity,
-        validity_left: until
-            .filter(|_| in_validity && timed)
-            .map(|until| u64::try_from(until.since(model_client.now).as_millis()).unwrap_or(u64::MAX)),
+        validity_left: match until {
+            Some(until) if in_validity && timed => {
+                Some(u64::try_from(until.since(model_client.now).as_millis()).unwrap_or(u64::MAX))
+            }
+            _ => None,
+        },
         outdated: model_client.outdated,
     }
 }

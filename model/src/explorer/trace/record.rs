@@ -180,7 +180,8 @@ fn marks(transition: &Transition<'_>, before: &Moment, after: &Moment) -> Vec<Ma
         add(&fault_lane(transition.action), MarkKind::Fault, fault.name().into());
     }
     for (index, (old, new)) in before.clients.iter().zip(&after.clients).enumerate() {
-        let (old_client, new_client) = (&transition.before.clients[index], &transition.after.clients[index]);
+        let old_client = &transition.before.clients[index];
+        let new_client = &transition.after.clients[index];
         match (old.holds, new.holds) {
             (false, true) => {
                 let token = new.token.map_or("has the lock".into(), |token| format!("token {token}"));
@@ -199,7 +200,9 @@ fn marks(transition: &Transition<'_>, before: &Moment, after: &Moment) -> Vec<Ma
         }
     }
     for (old, new) in before.nodes.iter().zip(&after.nodes) {
-        if let (Some(key), None) = (&old.key, &new.key) {
+        if let Some(key) = &old.key
+            && new.key.is_none()
+        {
             add(&new.lane, MarkKind::KeyEnds, format!("{}'s key gone", key.client));
         }
     }

@@ -54,7 +54,8 @@ impl Values {
             Action::Read(client) => self.read[usize::from(client)] = value,
             Action::Write(client) | Action::Arrive(client) if is_accepted(client, after) => {
                 let before = std::mem::replace(&mut self.stored, value).to_string();
-                let (lane, field) = (RESOURCE.into(), STORED_VALUE.into());
+                let lane = RESOURCE.into();
+                let field = STORED_VALUE.into();
                 return Some(Change { lane, field, before, after: value.to_string() });
             }
             _ => {}

@@ -165,7 +165,8 @@ impl FailoverModel {
 
     /// Executes a grant, after rejoining the node if that is due. Returns `None` if the node refuses.
     fn acquire(&self, state: &mut State, client: usize, server: usize) -> Option<Effect> {
-        let (now, clock) = (state.now, state.clock());
+        let now = state.now;
+        let clock = state.clock();
         let node = &mut state.nodes[server];
         join(node, Request::Handshake { longest: TTL }, Mutants::NONE).ok()?;
         if node.record.epoch.is_none()
@@ -192,8 +193,8 @@ impl FailoverModel {
             state.clients[client].pending = self.acquire(state, client, server).map(|effect| (effect, false));
             return Some(());
         };
-        let (store, token) =
-            (&mut state.stores[server * usize::from(self.shared_store)], FencingToken::from_wire(token));
+        let store = &mut state.stores[server * usize::from(self.shared_store)];
+        let token = FencingToken::from_wire(token);
         let effect = match value {
             None => match store.read(Some(token)) {
                 Read::Value { value, .. } => Some(Effect::Value(value)),
@@ -221,13 +222,13 @@ impl FailoverModel {
         if !fell_short && replication.required() > 0 && !offsets.is_empty() {
             self.replicate(state);
         }
-        let verdict = match fell_short {
-            false => replication.judge(offsets.len() as u32),
-            true if state.announced_primary() == Some(server) || self.skips_confirmation => {
-                replication.confirmed(offsets, Some(0));
-                Verdict::Proceed
-            }
-            true => Verdict::Refuse,
+        let verdict = if !fell_short {
+            replication.judge(offsets.len() as u32)
+        } else if state.announced_primary() == Some(server) || self.skips_confirmation {
+            replication.confirmed(offsets, Some(0));
+            Verdict::Proceed
+        } else {
+            Verdict::Refuse
         };
         state.clients[client].connection = Some((server, replication));
         match verdict {
@@ -257,7 +258,9 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         },
         Action::Connect(client) => format!("{} connects to {}", name(client), server(client)),
         Action::Request(client) => {
-            let (who, old, new) = (name(client), before.clients[client], after.clients[client]);
+            let who = name(client);
+            let old = before.clients[client];
+            let new = after.clients[client];
             match (old.lease, old.value, new.pending) {
                 (None, _, Some((Effect::Lease { token, .. }, _))) => {
                     format!("{} grants {who} token {token}", server(client))
@@ -344,7 +347,8 @@ impl Model for FailoverModel {
                 _ => next.phase = Phase::Announced,
             },
             Action::Connect(client) => {
-                let (server, mut replication) = (state.announced_primary()?, Replication::new(self.wait));
+                let server = state.announced_primary()?;
+                let mut replication = Replication::new(self.wait);
                 if replication.observe(state.offsets(server)) == Verdict::Confirm {
                     replication.confirmed(state.offsets(server), None);
                 }
@@ -352,15 +356,16 @@ impl Model for FailoverModel {
             }
             Action::Request(client) => self.request(&mut next, client)?,
             Action::Extend => {
-                let (client, until) = (&mut next.clients[0], valid_until(state.now, TTL, Drift::NONE));
+                let client = &mut next.clients[0];
+                let until = valid_until(state.now, TTL, Drift::NONE);
                 let reply = apply_to_state(
                     &mut next.nodes[client.connection?.0],
                     redlock::Operation::Extend { owner: owner(0), ttl: TTL },
                     Mutants::NONE,
                 );
                 let effect = Effect::Lease { token: client.lease?.0, until };
-                (client.extended, client.pending) =
-                    (true, (reply == Reply::Extended).then_some((effect, false)));
+                client.extended = true;
+                client.pending = (reply == Reply::Extended).then_some((effect, false));
             }
             Action::Settle(client) => self.finish_wait(&mut next, client)?,
         }

@@ -45,7 +45,7 @@ impl Directory {
     /// Each content that the file may have after a power cut.
     pub(super) fn after_power_cut(&self) -> impl Iterator<Item = Option<Lines>> {
         let inodes = self.unsynced.iter().map(|number| self.inodes[number]);
-        inodes.map(|inode| inode.lines.filter(|_| inode.is_synced))
+        inodes.map(|inode| if inode.is_synced { inode.lines } else { None })
     }
 
     /// Frees the inodes that nothing refers to, which merges equivalent states.

@@ -83,7 +83,8 @@ impl LeadershipModel {
     }
 
     fn handle(&self, state: &mut State, index: usize, input: Input) {
-        let (candidate, valid) = (&mut state.candidates[index], state.holder == Some(index));
+        let candidate = &mut state.candidates[index];
+        let valid = state.holder == Some(index);
         let led = candidate.machine.step() == Step::Lead;
         candidate.machine.handle(input);
         match input {
@@ -129,7 +130,8 @@ impl Model for LeadershipModel {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.extend(state.holder.map(|_| Action::Expire));
         for (index, candidate) in state.candidates.iter().enumerate() {
-            let (valid, step) = (state.holder == Some(index), candidate.machine.step());
+            let valid = state.holder == Some(index);
+            let step = candidate.machine.step();
             let is_free = state.holder.is_none() && state.granted < self.grants;
             let handle = |input| Action::Handle(index, input);
             actions.push(handle(if candidate.is_campaigning { Input::Resign } else { Input::Campaign }));
@@ -157,7 +159,8 @@ impl Model for LeadershipModel {
         let mut next = State { violated: None, ..state.clone() };
         match action {
             Action::Grant(index) => {
-                (next.holder, next.granted) = (Some(index), state.granted + 1);
+                next.holder = Some(index);
+                next.granted = state.granted + 1;
                 next.candidates[index].has_unseen_grant = true;
             }
             Action::Expire => next.holder = None,

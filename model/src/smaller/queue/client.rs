@@ -112,7 +112,8 @@ pub enum Told {
 impl Client {
     /// Starts the acquisition at time `clock`.
     pub(super) fn begin(&mut self, config: &Config, clock: u8, before: Option<FencingToken>) {
-        (self.clock, self.before) = (clock, before);
+        self.clock = clock;
+        self.before = before;
         let mut outputs = Vec::new();
         self.acquisition = Some(QueuedAcquisition::new(config, timestamp(clock), &mut outputs));
         self.apply_outputs(&outputs);
@@ -219,7 +220,9 @@ impl Client {
                 Output::Renew { asked } => self.renewal = Renewal::Sent(asked),
                 Output::Watch => self.watches = true,
                 Output::Leave => {
-                    (self.turn, self.renewal, self.watches) = (Turn::None, Renewal::None, false);
+                    self.turn = Turn::None;
+                    self.renewal = Renewal::None;
+                    self.watches = false;
                     self.request = Request::Leaving;
                 }
                 Output::Tidy => {}
@@ -243,9 +246,12 @@ impl Client {
 
     /// Clears the clock and the pending requests of a finished client, so that equivalent states merge.
     fn reset(&mut self) {
-        (self.clock, self.is_over) = (0, false);
-        (self.request, self.turn, self.renewal, self.watches) =
-            (Request::None, Turn::None, Renewal::None, false);
+        self.clock = 0;
+        self.is_over = false;
+        self.request = Request::None;
+        self.turn = Turn::None;
+        self.renewal = Renewal::None;
+        self.watches = false;
     }
 
     /// Crashes the client. A request to enter the queue may still arrive.

@@ -275,7 +275,8 @@ impl<const C: usize> Contenders<C> {
                 state.clients[usize::from(client_id)].tick();
             }
             Action::Begin(client_id) => {
-                let (now, before) = (state.now, state.largest_token());
+                let now = state.now;
+                let before = state.largest_token();
                 state.clients[usize::from(client_id)].begin(&self.config, now, before);
             }
             Action::Serve(client_id, slot) => self.execute(state, client_id, slot),
@@ -348,9 +349,10 @@ impl<const C: usize> System for Contenders<C> {
         }
         if state.now < self.settings.horizon {
             actions.push(Action::Tick { missed_by: None });
-            let slow = (0u8..).zip(&state.clients).filter(|(_, client)| client.is_running());
-            let slow = slow.filter(|_| state.faults.slow > 0);
-            actions.extend(slow.map(|(client_id, _)| Action::Tick { missed_by: Some(client_id) }));
+            if state.faults.slow > 0 {
+                let running = (0u8..).zip(&state.clients).filter(|(_, client)| client.is_running());
+                actions.extend(running.map(|(client_id, _)| Action::Tick { missed_by: Some(client_id) }));
+            }
         }
     }
 

@@ -68,7 +68,8 @@ pub enum ClientAction {
 
 impl RecoveryModel {
     fn attempt_actions(&self, state: &State, client: usize, add: &mut impl FnMut(ClientAction)) {
-        let (budget, config) = (state.budget, self.config());
+        let budget = state.budget;
+        let config = self.config();
         if budget.attempts[client] {
             add(ClientAction::Acquire);
         }
@@ -127,7 +128,8 @@ impl RecoveryModel {
                 state.acquire(self, client, owner(client));
             }
             ClientAction::AcquireAtOnce(nodes) => {
-                (state.budget.rival, state.joins) = (None, [None, None]);
+                state.budget.rival = None;
+                state.joins = [None, None];
                 return state.acquire_at_once(self, client, owner(client), nodes).then_some(state);
             }
             ClientAction::Deliver(node, delivery) => {

@@ -14,7 +14,8 @@ use super::state::{State, owner};
 const MAX_JOINS: usize = 2;
 
 pub(super) fn all(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
-    let (always, sometimes) = (Property::<RecoveryModel>::always, Property::<RecoveryModel>::sometimes);
+    let always = Property::<RecoveryModel>::always;
+    let sometimes = Property::<RecoveryModel>::sometimes;
     let is_safety = model.checks == CheckedProperties::Safety;
     let is_copied = matches!(model.network, Network::Copied { .. });
     let is_moved = model.network == Network::Moved;

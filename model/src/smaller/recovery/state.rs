@@ -53,7 +53,8 @@ impl State {
         if has_moved {
             state.move_all(model);
         }
-        let (all, last) = (model.config().quorum.all(), model.nodes - 1);
+        let all = model.config().quorum.all();
+        let last = model.nodes - 1;
         match model.initial_state {
             InitialState::Free => {}
             InitialState::Held => assert!(state.acquire_at_once(model, 0, owner(0), all), "the lock is free"),
@@ -90,7 +91,8 @@ impl State {
         let last = model.nodes - 1;
         self.restart(model, last);
         self.begin_join(model, 1);
-        let (claimed, probed) = (NodeSet::only(NodeId::new(last)), model.config().quorum.all());
+        let claimed = NodeSet::only(NodeId::new(last));
+        let probed = model.config().quorum.all();
         for nodes in [claimed, probed, (0..count).map(NodeId::new).collect()] {
             self.execute_commands(model, 1, nodes);
         }
@@ -151,7 +153,9 @@ impl State {
     }
 
     pub(super) fn acquire(&mut self, model: &RecoveryModel, client: usize, owner: Owner) {
-        let (config, now, mut outputs) = (model.config(), Timestamp::ORIGIN, Vec::new());
+        let config = model.config();
+        let now = Timestamp::ORIGIN;
+        let mut outputs = Vec::new();
         let session = Session::new(&config, owner, 0, now, &mut outputs);
         let before = self.tokens.into_iter().flatten().max();
         let overlaps_join = model.checks == CheckedProperties::Release && self.is_joining();
@@ -301,7 +305,8 @@ impl State {
 
     fn exchange(&mut self, model: &RecoveryModel, client: usize, join: &mut Join, node: NodeId) {
         let server = &mut self.servers[model.server(client, node.index()).expect("a reachable node")];
-        let (command, before) = (join.command(node.index()), server.epoch());
+        let command = join.command(node.index());
+        let before = server.epoch();
         let response = server.update(|server| server.execute(&command, join.rejoin.lineage(), model.mutants));
         let seen = server.epoch().max(server.node.state.record.joining);
         self.last_epoch = self.last_epoch.max(seen.unwrap_or(0));

@@ -86,7 +86,8 @@ impl State {
 
     /// The leases that the client considers valid, including broken ones.
     fn valid(&self, client: usize) -> Valid {
-        let (Valid { gate, slot }, broken) = (self.unbroken(client), self.broken[client]);
+        let Valid { gate, slot } = self.unbroken(client);
+        let broken = self.broken[client];
         Valid { gate: gate || broken[GATE], slot: slot || broken[..GATE].contains(&true) }
     }
 
@@ -203,7 +204,8 @@ impl Model for Host {
                 }
             }
             Action::Advance(index) => {
-                let (client, mut valid) = (next.clients[index].as_mut()?, state.valid(index));
+                let client = next.clients[index].as_mut()?;
+                let mut valid = state.valid(index);
                 valid.gate |= *self == Self::GateUnchecked && valid.slot;
                 client.entry.advance(client.pending.take()?, valid);
                 // Release at once: keeping the leases longer could only make others wait.

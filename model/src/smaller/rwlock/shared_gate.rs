@@ -85,7 +85,8 @@ impl State {
     }
 
     fn advance(&mut self, index: usize, is_done: bool) {
-        let (reader, input) = (&mut self.readers[index], if is_done { Input::Done } else { Input::Refused });
+        let reader = &mut self.readers[index];
+        let input = if is_done { Input::Done } else { Input::Refused };
         reader.entry.advance(input, Valid { gate: self.gate != Gate::Ended, slot: reader.slot.is_some() });
     }
 }

@@ -125,7 +125,8 @@ impl Model for Host {
                     .for_each(|connection| connection.has_request = connection.is_open);
             }
             Action::Connect(node, server) => {
-                let (identity, has_request) = (Identity::Unknown, state.round.is_some());
+                let identity = Identity::Unknown;
+                let has_request = state.round.is_some();
                 next.connections[node].push(Connection { server, identity, is_open: true, has_request });
             }
             Action::Break(node) => next.connections[node].last_mut()?.is_open = false,

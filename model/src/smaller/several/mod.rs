@@ -145,14 +145,15 @@ impl Model for Host {
                 next.clients[index] = Some(Client { chain, acquired: 0, pending: false, tried });
             }
             Action::Answer(index, position, granted) => {
-                let (client, locks) = (next.clients[index].as_mut()?, self.locks(index));
+                let client = next.clients[index].as_mut()?;
+                let locks = self.locks(index);
                 client.tried.as_mut()?[position] = Some(granted);
                 if granted {
                     next.locks[locks[position]] = Some(index);
                 }
                 if let Some(tried) = client.tried.take_if(|tried| !tried.contains(&None)) {
-                    (client.acquired, client.pending) =
-                        (client.chain.tried(tried.into_iter().flatten()), true);
+                    client.acquired = client.chain.tried(tried.into_iter().flatten());
+                    client.pending = true;
                     for lock in &locks[client.acquired..] {
                         next.locks[*lock].take_if(|holder| *holder == index && *self != Self::KeepsAll);
                     }
@@ -161,7 +162,8 @@ impl Model for Host {
             Action::Acquire(index) => {
                 next.locks[self.awaited_lock(state, index)?] = Some(index);
                 let client = next.clients[index].as_mut()?;
-                (client.acquired, client.pending) = (client.acquired + 1, true);
+                client.acquired = client.acquired + 1;
+                client.pending = true;
             }
             Action::Advance(index) => {
                 let client = next.clients[index].as_mut()?;

@@ -142,7 +142,8 @@ impl TwoLocksModel {
     }
 
     fn read(&self, state: &mut State, who: usize) {
-        let (fence, before) = (self.fence(who), state.fencing.clone());
+        let fence = self.fence(who);
+        let before = state.fencing.clone();
         let admitted = state.fencing.read_at(state.version, fence, Reading::Plain, 0).is_ok();
         let was_stale = before.mark(fence.lock).is_some_and(|mark| mark.stale && mark.token == fence.token);
         if self.has_mutant(Mutant::ReadLeavesNoMark) || (self.has_mutant(Mutant::ReadKeepsStale) && was_stale)
@@ -186,7 +187,8 @@ impl TwoLocksModel {
         }
         state.update_lost |= invariants::no_lost_update(base_version, state.version).is_err();
         state.version += 1;
-        (state.holders[who].base_version, state.holders[who].wrote) = (Some(state.version), true);
+        state.holders[who].base_version = Some(state.version);
+        state.holders[who].wrote = true;
         state.fencing.note_write_at(state.version, self.fence(who));
         if self.has_mutant(Mutant::NoStaleFlag) {
             let marks =
@@ -278,7 +280,8 @@ impl Model for TwoLocksModel {
 /// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
     let write = |who: usize, kind: &str| {
-        let (name, base_version) = (client(who), before.holders[who].base_version.unwrap_or_default());
+        let name = client(who);
+        let base_version = before.holders[who].base_version.unwrap_or_default();
         if after.version == before.version {
             format!("{name}'s {kind}, computed from version {base_version}, is refused")
         } else {

@@ -164,9 +164,8 @@ impl State {
     /// The task's write, if one is on its way to the store.
     fn pending_write(&self, index: usize) -> Option<Write> {
         let task = &self.tasks[index];
-        let (Phase::Running, Step::Write { expected }) = (task.phase, task.update.step()) else {
-            return None;
-        };
+        let Phase::Running = task.phase else { return None };
+        let Step::Write { expected } = task.update.step() else { return None };
         Some(Write { task: index, expected, input: task.input, token: task.token })
     }
 
@@ -205,7 +204,8 @@ impl UpdateQueueModel {
 
     fn call(&self, state: &mut State) {
         let mut limits = Limits::DEFAULT;
-        (limits.updates, limits.suspension) = (self.updates, Duration::ZERO);
+        limits.updates = self.updates;
+        limits.suspension = Duration::ZERO;
         let lock_after = if state.locks_first { Some(0) } else { self.lock_after[state.tasks.len()] };
         state.tasks.push(Task {
             update: Update::new(Bounds { attempts: 2, resends: 1, lock_after, window: u64::MAX }),
@@ -224,9 +224,11 @@ impl UpdateQueueModel {
         let Task { phase, token, .. } = state.tasks[index];
         match (phase, state.tasks[index].update.step()) {
             (Phase::Waiting, _) => {
-                let (task, (value, mut token)) = (&mut state.tasks[index], std::mem::take(&mut state.offer));
+                let task = &mut state.tasks[index];
+                let (value, mut token) = std::mem::take(&mut state.offer);
                 let inherited = state.queue.as_mut()?.begin(&mut task.update, true, NOW);
-                (task.phase, task.inherited) = (Phase::Running, inherited);
+                task.phase = Phase::Running;
+                task.inherited = inherited;
                 task.token = token.take_if(|_| inherited.lease);
                 task.input = if inherited.value { value } else { task.input };
                 state.lease_users += u32::from(task.token == Some(state.latest_token));
@@ -237,7 +239,9 @@ impl UpdateQueueModel {
                 if self.mutant == Some(Mutant::InheritsLate) {
                     self.advance(state, index);
                 }
-                if let (Step::Read, Event::Version(version)) = (step, event) {
+                if step == Step::Read
+                    && let Event::Version(version) = event
+                {
                     state.tasks[index].input = version;
                 }
                 self.handle(state, index, event);
@@ -248,7 +252,9 @@ impl UpdateQueueModel {
                 state.tasks[index].phase = Phase::Answered(state.write(state.pending_write(index)?));
             }
             (_, Step::Acquire) => {
-                (state.latest_token, state.lease_users, state.held) = (state.latest_token + 1, 1, true);
+                state.latest_token = state.latest_token + 1;
+                state.lease_users = 1;
+                state.held = true;
                 state.tasks[index].token = Some(state.latest_token);
                 self.handle(state, index, Event::Acquired(Some(FencingToken::from_wire(state.latest_token))));
             }
@@ -276,23 +282,25 @@ impl UpdateQueueModel {
     /// offered whichever task is next, because in the real driver the successor can change before its turn
     /// begins.
     fn advance(&self, state: &mut State, index: usize) {
-        let (task, usable) = (&mut state.tasks[index], Handover { value: true, lease: true });
-        let queue = state.queue.as_mut().filter(|_| task.ticket.is_some());
-        if let Some(handover) = queue.and_then(|queue| queue.advance(&mut task.update, usable, NOW)) {
-            let written = task.applied.filter(|_| self.mutant != Some(Mutant::PassesInput));
+        let task = &mut state.tasks[index];
+        let usable = Handover { value: true, lease: true };
+        if task.ticket.is_some()
+            && let Some(queue) = &mut state.queue
+            && let Some(handover) = queue.advance(&mut task.update, usable, NOW)
+        {
+            let written = if self.mutant == Some(Mutant::PassesInput) { None } else { task.applied };
             state.offer = (written.unwrap_or(task.input), task.token.take_if(|_| handover.lease));
             self.leave(state, index);
         }
     }
 
     fn leave(&self, state: &mut State, index: usize) {
-        let (Some(queue), Some(ticket)) = (&mut state.queue, state.tasks[index].ticket.take()) else {
-            return;
-        };
+        let Some(ticket) = state.tasks[index].ticket.take() else { return };
+        let Some(queue) = &mut state.queue else { return };
         queue.leave(ticket);
         if state.queue.take_if(|queue| queue.first().is_none()).is_some() {
             let (_, token) = std::mem::take(&mut state.offer);
-            state.release(token.filter(|_| self.mutant != Some(Mutant::LeaksLease)));
+            state.release(if self.mutant == Some(Mutant::LeaksLease) { None } else { token });
         }
     }
 }
@@ -353,7 +361,9 @@ impl Model for UpdateQueueModel {
             Action::Perform(index) => self.perform(&mut state, index)?,
             Action::Keep(index) => self.handle(&mut state, index, Event::Kept),
             Action::Fault(index, event) => {
-                state.delayed.extend(before.pending_write(index).filter(|_| event == Event::Unanswered));
+                if event == Event::Unanswered {
+                    state.delayed.extend(before.pending_write(index));
+                }
                 state.tasks[index].was_stalled &= before.tasks[index].update.step() != Step::Acquire;
                 self.handle(&mut state, index, event);
             }
@@ -362,14 +372,16 @@ impl Model for UpdateQueueModel {
             Action::Cancel(index) => {
                 state.delayed.extend(before.pending_write(index));
                 state.release(before.tasks[index].token);
-                (state.tasks[index].phase, state.tasks[index].token) = (Phase::Cancelled, None);
+                state.tasks[index].phase = Phase::Cancelled;
+                state.tasks[index].token = None;
                 self.leave(&mut state, index);
             }
             Action::Arrive(write) => _ = state.write(write),
             Action::OtherWrite => state.version += 1,
             Action::EndLease => {
-                (state.latest_token, state.max_seen_token, state.held) =
-                    (before.latest_token + 1, before.latest_token + 1, false)
+                state.latest_token = before.latest_token + 1;
+                state.max_seen_token = before.latest_token + 1;
+                state.held = false;
             }
         }
         Some(state)

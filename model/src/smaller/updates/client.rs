@@ -38,7 +38,7 @@ impl UpdateModel {
         let puts = state.keys[..self.keys].iter_mut().enumerate().map(|(index, key)| Put {
             key,
             edit: if write.keys[index] { Edit::Set(()) } else { Edit::Check },
-            fence: token.filter(|_| index == 0 || !self.is(Mutant::OneFence)).map(LockToken::unnamed),
+            fence: if index > 0 && self.is(Mutant::OneFence) { None } else { token.map(LockToken::unnamed) },
             expected: (write.keys[index] || !self.is(Mutant::UncheckedRead)).then_some(write.expected[index]),
             yields: false,
         });
@@ -114,7 +114,8 @@ impl UpdateModel {
         let first = state.first_read.take();
         let token = self.sent_token(state.own_token);
         let key = &mut state.keys[usize::from(first.is_some())];
-        if let Read::Fenced { seen } = key.read(token.filter(|_| step == Step::Read)) {
+        let fence = if step == Step::Read { token } else { None };
+        if let Read::Fenced { seen } = key.read(fence) {
             return Some(Event::Fenced(seen));
         }
         let versions = match first {

@@ -50,7 +50,10 @@ pub(super) fn step<const KEYS: usize>(before: &State, &action: &Action, after: &
             "so much time passes that the store forgets the applied write's operation ID".to_owned()
         }
     };
-    match after.outcome().filter(|_| before.outcome().is_none()) {
+    if before.outcome().is_some() {
+        return sentence;
+    }
+    match after.outcome() {
         None => sentence,
         Some(Outcome::Applied(_)) => sentence + "; the update reports its function's result",
         Some(Outcome::Unknown) => sentence + "; the update reports an unknown outcome",

@@ -99,7 +99,8 @@ impl Client {
         let (machine, output) =
             Acquisition::new(&CONFIG, Start { wakeup: Wakeup::Turn, busy, follows: false }, NOW);
         self.member.serial += 1;
-        (self.stage, self.machine) = (Stage::Waiting, Some(machine));
+        self.stage = Stage::Waiting;
+        self.machine = Some(machine);
         self.apply_output(output, network);
     }
 
@@ -161,11 +162,13 @@ impl Client {
 
     fn tally(&mut self, node: NodeId, is_grant: bool, network: &mut Network, mutant: Option<Mutant>) {
         let Stage::Attempting { granted, refused } = &mut self.stage else { return };
-        match is_grant {
-            true => granted.insert(node),
-            false => refused.insert(node),
-        };
-        let (granted, refused) = (*granted, *refused);
+        if is_grant {
+            granted.insert(node);
+        } else {
+            refused.insert(node);
+        }
+        let granted = *granted;
+        let refused = *refused;
         if QUORUM.is_reached_by(granted.len()) {
             network.decide(self.member.client, AttemptOutcome::Won);
             let overtaken = self.to_leave(true);

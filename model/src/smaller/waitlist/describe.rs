@@ -11,7 +11,8 @@ const NAMES: [char; CLIENTS] = ['A', 'B', 'C'];
 
 impl fmt::Display for Lane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (client, node) = (NAMES[usize::from(self.client)], self.node.index());
+        let client = NAMES[usize::from(self.client)];
+        let node = self.node.index();
         match self.kind {
             Kind::ListRequests => write!(f, "{client}'s list request to node {node}"),
             Kind::LockRequests => write!(f, "{client}'s lock request to node {node}"),

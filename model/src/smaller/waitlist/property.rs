@@ -75,7 +75,9 @@ fn makes_progress(model: &WaitlistModel, state: &State) -> bool {
     if !state.clients.iter().any(|client| client.wants_lock() && !client.paused) {
         return true;
     }
-    let (mut state, mut timers, mut fired) = (state.clone(), Vec::new(), 0);
+    let mut state = state.clone();
+    let mut timers = Vec::new();
+    let mut fired = 0;
     if let Some(holder) = state.clients.iter().position(|client| client.stage == Stage::Holding) {
         state.apply(model, Action::Release(holder));
     }

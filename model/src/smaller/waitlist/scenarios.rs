@@ -34,7 +34,8 @@ fn strict(start: Start, rounds: [u8; 3], timing: Timing) -> WaitlistModel {
 }
 
 fn faulty(start: Start, rounds: [u8; 3], faults: &'static [Fault], fault_budget: u8) -> WaitlistModel {
-    let (protection, base) = (Protection::WhileOnQuorum, strict(start, rounds, Delays(0)));
+    let protection = Protection::WhileOnQuorum;
+    let base = strict(start, rounds, Delays(0));
     WaitlistModel { faults, fault_budget, protection, overtakes_per_fault: 2, ..base }
 }
 

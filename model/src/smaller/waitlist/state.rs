@@ -196,14 +196,15 @@ impl State {
 
     fn deliver(&mut self, model: &WaitlistModel, lane: Lane) {
         let Some(message) = self.network.take(lane) else { return };
-        match lane.is_to_client() {
-            true => self.clients[usize::from(lane.client)].receive(
+        if lane.is_to_client() {
+            self.clients[usize::from(lane.client)].receive(
                 lane.node,
                 message,
                 &mut self.network,
                 model.mutant,
-            ),
-            false => self.execute(model, lane, message),
+            );
+        } else {
+            self.execute(model, lane, message);
         }
     }
 
@@ -211,7 +212,8 @@ impl State {
         let listening = self.clients.each_ref().map(|client| client.stage != Stage::Dead);
         let mut script =
             ScriptContext { node: &mut self.nodes[lane.node.index()], listening, notices: Vec::new() };
-        let (mut reply, mut released) = (None, false);
+        let mut reply = None;
+        let mut released = false;
         match request {
             Message::Enter(member, _) if model.denied[usize::from(lane.client)] => {
                 reply = Some(Message::Listed(member, Reply::Denied));

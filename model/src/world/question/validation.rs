@@ -17,7 +17,9 @@ pub(super) fn validate(base: &Settings, settings: &Settings) -> Result<(), Strin
     }
     let shape = [Setting::Nodes, Setting::Clients, Setting::Ttl, Setting::Protocol];
     let reshaped = shape.into_iter().find(|setting| setting.get(base) != setting.get(settings));
-    if let Some(setting) = reshaped.filter(|_| has_fixed_shape(base)) {
+    if let Some(setting) = reshaped
+        && has_fixed_shape(base)
+    {
         return Err(format!(
             "{}: this scenario's steps depend on it; start from `custom` instead",
             setting.label()

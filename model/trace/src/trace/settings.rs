@@ -38,11 +38,11 @@ pub enum Fence {
 impl Fence {
     /// The token that a read passes to the resource.
     pub fn on_read<T>(self, token: Option<T>) -> Option<T> {
-        token.filter(|_| self == Self::ReadsAndWrites)
+        if self == Self::ReadsAndWrites { token } else { None }
     }
 
     /// The token that a write passes to the resource.
     pub fn on_write<T>(self, token: Option<T>) -> Option<T> {
-        token.filter(|_| matches!(self, Self::Writes | Self::ReadsAndWrites))
+        if matches!(self, Self::Writes | Self::ReadsAndWrites) { token } else { None }
     }
 }

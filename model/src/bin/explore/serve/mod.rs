@@ -147,10 +147,10 @@ async fn asset(kind: &'static str, text: &'static str) -> Response {
 async fn check_origin(request: Request, next: Next) -> Response {
     let headers = request.headers();
     let refused = !is_local(headers) || (request.method() != "GET" && is_cross_origin(headers));
-    let mut response = match refused {
-        true => PageError::new(StatusCode::FORBIDDEN, "this page is only for 127.0.0.1 and localhost")
-            .into_response(),
-        false => next.run(request).await,
+    let mut response = if refused {
+        PageError::new(StatusCode::FORBIDDEN, "this page is only for 127.0.0.1 and localhost").into_response()
+    } else {
+        next.run(request).await
     };
     response
         .headers_mut()
@@ -176,7 +176,8 @@ async fn not_found(request: Request) -> PageError {
 }
 
 async fn wrong_method(request: Request) -> PageError {
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     PageError::new(StatusCode::METHOD_NOT_ALLOWED, format!("{method} is not allowed at {path}"))
 }
 

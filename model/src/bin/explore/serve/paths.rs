@@ -154,7 +154,8 @@ impl ShortestPaths {
         let deadline = question::is_question(scenario.name).then(|| now() + MAX_SEARCH_TIME);
         let control = Control { deadline, ..Control::default() };
         entries.insert(name, CacheEntry::Searching { control: control.clone(), idle_polls: 0 });
-        let (cache, scenario) = (self.cache.clone(), scenario.clone());
+        let cache = self.cache.clone();
+        let scenario = scenario.clone();
         std::thread::spawn(move || cache.search(&scenario, property, &control));
     }
 }

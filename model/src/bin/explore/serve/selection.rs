@@ -231,14 +231,14 @@ pub(super) fn from_form(shown: &Scenario, form: &HashMap<String, String>) -> Res
         differs(Setting::Protocol, shown) && field(Setting::Protocol).is_some_and(|it| it == "classic");
     let change = |setting: Setting| {
         if setting != Setting::Fence {
-            return field(setting).filter(|_| differs(setting, &base));
+            return if differs(setting, &base) { field(setting) } else { None };
         }
         // As on the command line, classic Redlock brings its own fence, unless the user has chosen one.
         if becomes_classic && !differs(setting, shown) {
             return None;
         }
         // Another protocol has another default for the fence, so the form's own must be stated.
-        field(setting).filter(|_| differs(setting, &base) || differs(Setting::Protocol, &base))
+        if differs(setting, &base) || differs(Setting::Protocol, &base) { field(setting) } else { None }
     };
     let changes: Vec<_> =
         Setting::all().filter_map(|setting| Some((setting.name(), change(setting)?))).collect();

@@ -25,13 +25,12 @@ pub(in super::super) fn page(
     let left = load_trace(paths, parameter("a")?)?;
     let other = parameter("b")?;
     let is_replayed = !other.contains('/');
-    let right = match is_replayed {
-        false => load_trace(paths, other)?,
-        true => {
-            let other = scenario(other)?;
-            let path = follow(&left.scenario, &left.path, &other)?;
-            SelectedTrace::new(other, path, PathSource::Chosen(None))?
-        }
+    let right = if is_replayed {
+        let other = scenario(other)?;
+        let path = follow(&left.scenario, &left.path, &other)?;
+        SelectedTrace::new(other, path, PathSource::Chosen(None))?
+    } else {
+        load_trace(paths, other)?
     };
     let first = first_difference(&left, &right);
     let title = format!("{} and {}", left.scenario.name, right.scenario.name);
@@ -93,7 +92,8 @@ fn first_difference(left: &SelectedTrace, right: &SelectedTrace) -> Option<usize
 }
 
 fn verdict(left: &SelectedTrace, right: &SelectedTrace, first: Option<usize>, is_replayed: bool) -> String {
-    let (name, steps) = (right.scenario.name, right.len());
+    let name = right.scenario.name;
+    let steps = right.len();
     match first {
         None => "Both take the same steps.".into(),
         Some(step) if is_replayed && steps < left.len() && step > steps => format!(

@@ -20,7 +20,8 @@ pub(in super::super) struct Refused<'a> {
 pub(in super::super) fn page(status: &RunStatus, chosen: &Scenario, refused: Option<&Refused<'_>>) -> Html {
     let has_answer = status.scenario.is_some() && refused.is_none();
     let is_searching = has_answer && status.running;
-    let other_search = status.other_search.or(status.scenario.filter(|_| status.running && !has_answer));
+    let hidden_search = if status.running && !has_answer { status.scenario } else { None };
+    let other_search = status.other_search.or(hidden_search);
     let lock =
         if chosen.is_shipped() { "the shipped lock" } else { "a deliberately wrong variant of the lock" };
     served_page(

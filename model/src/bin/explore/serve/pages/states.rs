@@ -153,7 +153,7 @@ impl<'a> Position<'a> {
         let holding = scenario.expect.iter().filter(|expect| expect.verdict == Verdict::Holds);
         let names: Vec<_> = holding.map(|expect| expect.property.name()).collect();
         html! {
-            @if let Some(states) = scenario.states.filter(|_| !names.is_empty()) {
+            @if let Some(states) = scenario.states && !names.is_empty() {
                 br; small {
                     "The recorded, complete search of " (group_thousands(states)) " states found no violation of "
                     (names.join(", ")) "."

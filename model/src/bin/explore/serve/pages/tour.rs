@@ -169,7 +169,8 @@ fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, destinati
 }
 
 fn table(side: &Side, run: &Run) -> Html {
-    let (columns, trace) = (run.columns(), &run.trace);
+    let columns = run.columns();
+    let trace = &run.trace;
     html! {
         section {
             h2 { (side.title) }

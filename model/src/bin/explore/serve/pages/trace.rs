@@ -205,7 +205,7 @@ fn links(selected: &SelectedTrace) -> Html {
                 @if let Some(failure) = failure {
                     li { a href=(format!("/scenarios#{failure}")) { "repairs " (failure) } }
                 }
-                @if let (PathSource::Chosen(Some(property)), true) = (selected.source, selected.len() > 0) {
+                @if let PathSource::Chosen(Some(property)) = selected.source && selected.len() > 0 {
                     li {
                         a href=(format!("/compare?a={name}/{}&b={trace_id}", property.name())) {
                             "side by side with the trace it was forked from"
