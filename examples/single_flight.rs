@@ -3,7 +3,6 @@
 //!
 //! `cargo run --example single_flight` needs no server: the Redis nodes run inside this process.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -34,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     calls.fetch_add(1, Ordering::Relaxed);
                     // Call the model here.
                     tokio::time::sleep(Duration::from_millis(200)).await;
-                    Ok::<_, Infallible>(b"seven pages on one lock".to_vec())
+                    Ok::<_, !>(b"seven pages on one lock".to_vec())
                 }
             })
             .await

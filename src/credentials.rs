@@ -17,8 +17,9 @@
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
+
+use crate::sync::Mutex;
 
 /// A password, with an optional user name. `Debug` shows neither.
 #[derive(Clone, PartialEq, Eq)]
@@ -116,7 +117,7 @@ impl CredentialsProvider for CredentialsFile {
                 _ => Some(read(&path)),
             };
             let current = tokio::task::spawn_blocking(reread).await?;
-            let mut last_valid = self.last_valid.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last_valid = self.last_valid.lock();
             match current {
                 Some(Ok(credentials)) => *last_valid = credentials,
                 Some(Err(error)) => tracing::warn!(%error, "keeping the previous credentials"),

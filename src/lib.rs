@@ -138,8 +138,8 @@ pub mod primitives;
 mod shared_future;
 #[cfg(feature = "redis")]
 mod spans;
-#[cfg(feature = "redis")]
-mod sync;
+#[doc(hidden)]
+pub mod sync;
 #[doc(hidden)]
 pub mod text;
 

@@ -1,6 +1,6 @@
 //! The options of one acquisition, in the form that every back end reads.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use crate::lease::clock::{Clock, Entropy};
@@ -10,6 +10,7 @@ use crate::proto::primitives::semaphore::Size;
 use crate::proto::redlock::AutoExtend;
 use crate::proto::wait::retry::Backoff;
 use crate::proto::{Owner, Timestamp, Ttl};
+use crate::sync::Mutex;
 
 /// A validated [`LockRequest`](crate::LockRequest). All attempts of the acquisition, and the waits between them,
 /// borrow it.
@@ -73,7 +74,7 @@ impl LatestError {
     }
 
     fn error(&self) -> Option<MutexGuard<'_, Option<AcquireError>>> {
-        self.0.as_ref().map(|shared| shared.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.as_ref().map(|shared| shared.lock())
     }
 
     pub(crate) fn set(&self, error: AcquireError) {

@@ -1,6 +1,5 @@
 //! Why a file was not updated.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -9,7 +8,7 @@ use crate::lease::error::AcquireError;
 /// Why an update of a file has failed. Except after [`NotSynced`](Self::NotSynced), it has not changed the file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum FileError<E = Infallible> {
+pub enum FileError<E = !> {
     /// The file's lock was not acquired.
     #[error(transparent)]
     Acquire(#[from] AcquireError),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use redfence_proto::memory::{BackendId, Fence};
@@ -17,6 +17,7 @@ use super::pending_releases::{PendingRelease, PendingReleases};
 use super::report::Report;
 use crate::proto::redlock::{LostReason, ReleaseOutcome};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
+use crate::sync::Mutex;
 
 /// An expiry that is noticed this late shows that the process was not running.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -196,7 +197,7 @@ impl Lease {
 
     /// Each node's reply to the last failed extension, which explains an actual or imminent loss.
     pub fn refusals(&self) -> Option<Report> {
-        self.state.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state.refused.lock().clone()
     }
 
     /// The likely cause of a loss that was just noticed, judged from local state alone. `None` if `reason`
@@ -219,7 +220,7 @@ impl Lease {
 
     pub(crate) fn refused(&self, report: Report) {
         self.tried_to_extend();
-        *self.state.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(report);
+        *self.state.refused.lock() = Some(report);
     }
 
     /// Waits until the lock is lost. Returns before the keys can expire, even if no node responds, and within

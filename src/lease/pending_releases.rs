@@ -6,10 +6,12 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+
+use crate::sync::Mutex;
 
 /// The longest wait for a pending release, so that unresponsive nodes do not block an acquisition.
 const MAX_WAIT: Duration = Duration::from_millis(20);
@@ -32,7 +34,7 @@ pub(crate) struct PendingRelease {
 
 impl PendingReleases {
     fn by_name(&self) -> MutexGuard<'_, HashMap<String, usize>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_name.lock()
     }
 
     /// Records that a guard of this lock was dropped.

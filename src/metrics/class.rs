@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+
+use crate::sync::Mutex;
 
 /// The maximum number of classes with a label of their own. Further classes share the label `other`, which
 /// bounds the number of time series.
@@ -25,7 +26,7 @@ pub(super) fn class(lock_name: &str) -> Option<String> {
         // Replace backslashes: the Prometheus exporter renders `\` and `\\` alike, which would duplicate a
         // series.
         let class = lock_name.split([':', '/']).next().unwrap_or_default().replace('\\', "_");
-        let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = SEEN.lock();
         let known = seen.contains(&class) || (seen.len() < MAX_CLASSES && seen.insert(class.clone()));
         if known { class } else { "other".to_owned() }
     })

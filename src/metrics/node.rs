@@ -1,12 +1,12 @@
 //! Nodes, and services with a queue: each service is one node.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::table::{CLOCK_SKEW, JOINS, NODE_ERRORS, NODE_REQUEST_DURATION, NODE_VOTES, QUORUM_MARGIN};
 use crate::proto::rejoin::JoinOutcome;
 use crate::proto::values::tally::MAX_NODES;
 use crate::proto::{NodeId, NodeSet, Quorum};
+use crate::sync::Mutex;
 
 /// The values of the label `node`: positions in the list of nodes, from 0, as in the log.
 const NODE_LABELS: [&str; MAX_NODES] =
@@ -69,7 +69,7 @@ impl Votes {
 
     /// Records whether a node votes.
     pub(crate) fn note(&self, node: NodeId, votes: bool) {
-        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.lock();
         let before = *nodes;
         nodes.replied.insert(node);
         if votes {

@@ -1,10 +1,11 @@
 //! Follows a failover in which the old primary falls silent instead of closing its connections.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
+
+use crate::sync::Mutex;
 
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,11 +22,11 @@ pub(crate) struct Primary {
 
 impl Primary {
     pub(crate) fn observe(&self, id: &str) {
-        id.clone_into(&mut self.id.lock().unwrap_or_else(PoisonError::into_inner));
+        id.clone_into(&mut self.id.lock());
     }
 
     pub(crate) fn is(&self, id: &str) -> bool {
-        *self.id.lock().unwrap_or_else(PoisonError::into_inner) == id
+        *self.id.lock() == id
     }
 
     /// Resolves with the reason to stop waiting for a reply from the server `id`: the time is up, or

@@ -14,8 +14,8 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 
@@ -25,6 +25,7 @@ use super::reply::{Reply, Resp};
 use super::request::RequestParser;
 use crate::proto::node::durability::pieces;
 use crate::proto::wait::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
+use crate::sync::{Mutex, RwLock};
 
 /// A log is rewritten when it has grown by this much and has at least doubled.
 const REWRITE_GROWTH: u64 = 1 << 20;
@@ -99,7 +100,7 @@ impl Log {
 
     fn unless_failed(&self, operation: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         self.check()?;
-        if let Err(error) = operation(&self.file.read().unwrap_or_else(PoisonError::into_inner)) {
+        if let Err(error) = operation(&self.file.read()) {
             let _ = self.failure.set(error);
         }
         self.check()
@@ -144,7 +145,7 @@ impl Log {
 
     /// The offset in the present file at which `written` had this value, or else the file's first length.
     fn offset(&self, position: u64) -> u64 {
-        let (written, length) = *self.base.lock().unwrap_or_else(PoisonError::into_inner);
+        let (written, length) = *self.base.lock();
         length + position.saturating_sub(written)
     }
 
@@ -167,7 +168,7 @@ impl Log {
         let out = encode(contents)?;
         let mut temporary = self.path.clone();
         temporary.as_mut_os_string().push(".rewrite");
-        let mut current = self.file.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.file.write();
         // Another user may have put a symbolic link at the temporary path.
         let _ = std::fs::remove_file(&temporary);
         let mut file = LogFile::lock(&temporary, true)?;
@@ -186,14 +187,13 @@ impl Log {
         std::fs::rename(&temporary, &self.path)?;
         sync_directory(&self.path);
         *current = file;
-        *self.base.lock().unwrap_or_else(PoisonError::into_inner) =
-            (self.written.load(Ordering::Acquire), out.len() as u64);
+        *self.base.lock() = (self.written.load(Ordering::Acquire), out.len() as u64);
         Ok(out.len() as u64)
     }
 
     /// How many bytes of the file are known to be on the disk.
     pub(super) fn synced_len(&self) -> u64 {
-        self.offset(*self.synced.lock().unwrap_or_else(PoisonError::into_inner))
+        self.offset(*self.synced.lock())
     }
 
     /// Whether everything that a reply depends on is on the disk already.
@@ -205,7 +205,7 @@ impl Log {
     /// Returns when everything that a reply depends on, and was written before the call, is on the disk.
     pub(crate) fn sync(&self) -> io::Result<()> {
         let wanted = self.required.load(Ordering::Acquire);
-        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut synced = self.synced.lock();
         if *synced < wanted {
             let reached = self.written.load(Ordering::Acquire);
             self.unless_failed(File::sync_data)?;
@@ -224,7 +224,7 @@ impl Drop for Log {
             return;
         }
         let synced_len = self.synced_len();
-        let file = self.file.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.get_mut();
         if self.defers_syncs {
             let _ = write_again(file, synced_len);
         } else {

@@ -60,7 +60,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -69,6 +69,7 @@ pub use cluster::EmbeddedCluster;
 pub use listen::NodeHandle;
 
 use crate::proto::node::durability::Requester;
+use crate::sync::Mutex;
 use aof::Log;
 use bus::Message;
 use clock::Clock;
@@ -305,7 +306,7 @@ impl EmbeddedNode {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn now(&self) -> u64 {

@@ -1,6 +1,7 @@
 //! One connection, over any byte stream.
 
 use std::io;
+use std::mem::DropGuard;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -18,18 +19,6 @@ const MAX_UNSENT_BYTES: usize = 16 * 1024 * 1024;
 
 /// The buffer space that is reserved for each read.
 const READ_SIZE: usize = 16 * 1024;
-
-/// Unregisters a connection and its subscriptions when its future ends or is dropped.
-struct SessionGuard<'a> {
-    node: &'a EmbeddedNode,
-    session: Session,
-}
-
-impl Drop for SessionGuard<'_> {
-    fn drop(&mut self) {
-        self.node.state().close_session(&mut self.session);
-    }
-}
 
 /// A connection's unparsed input and unsent output.
 #[derive(Default)]
@@ -56,13 +45,15 @@ where
 {
     let (sender, mut messages) = mpsc::channel(MAX_BACKLOG);
     let kill = stop.child_token();
-    let mut guard = SessionGuard { node, session: node.open_session(sender, kill.clone()) };
+    let session = node.open_session(sender, kill.clone());
+    // Unregister the connection and its subscriptions also if this future is dropped.
+    let mut session = DropGuard::new(session, |mut session| node.state().close_session(&mut session));
     let mut buffers = Buffers::default();
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
         let Buffers { input, output, .. } = &mut buffers;
         let has_output = !output.is_empty();
-        if guard.session.closing && !has_output {
+        if session.closing && !has_output {
             return writer.shutdown().await;
         }
         let has_capacity = output.len() < MAX_UNSENT_BYTES;
@@ -76,14 +67,14 @@ where
                 _ => {}
             },
             Some(message) = messages.recv(), if has_capacity => {
-                deliver(&guard.session, message, &mut messages, output)?;
+                deliver(&session, message, &mut messages, output)?;
                 node.sync_log().await?;
             }
-            received = reader.read_buf(input), if has_capacity && !guard.session.closing => {
+            received = reader.read_buf(input), if has_capacity && !session.closing => {
                 if received? == 0 {
                     return Ok(());
                 }
-                execute_requests(node, &mut guard.session, &mut buffers)?;
+                execute_requests(node, &mut session, &mut buffers)?;
                 node.sync_log().await?;
             }
         }

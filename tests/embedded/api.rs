@@ -1,5 +1,7 @@
 //! The conveniences of the Rust API, on embedded nodes.
 
+use std::assert_matches;
+
 use redfence::lock::{FirstStart, LockState};
 use redfence::node::EmbeddedCluster;
 use redfence::{AcquireError, ConfigError, DistributedLock, FencingToken};
@@ -16,7 +18,7 @@ async fn a_url_and_connection_infos_reach_the_same_lock() {
     let by_url = builder().url(cluster.urls().join(",")).build().expect("a client");
     let by_info = builder().node_infos(cluster.urls().iter().map(|url| info(url))).build().expect("a client");
     let guard = by_url.lock("a").await.expect("free");
-    assert!(matches!(by_info.try_acquire("a").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(by_info.try_acquire("a").await, Err(AcquireError::Contended { .. }));
     let (first, waiter) = (guard.token(), tokio::spawn(by_info.lock("a").into_future()));
     guard.release().await;
     assert!(waiter.await.expect("no panic").expect("its turn").token() > first);
@@ -27,7 +29,7 @@ fn a_url_builds_the_back_end_of_its_scheme() {
     let build = |url| DistributedLock::builder().url(url).build().map(|locks| locks.backend_name());
     assert_eq!(build("postgres://app@127.0.0.1:1/app"), Ok("postgres"));
     assert_eq!(build("redis+sentinel://a:1,b:1/main"), Ok("redlock"));
-    assert!(matches!(build("redis://a,b,redis://c"), Err(ConfigError::BadNode { place: 2, .. })));
+    assert_matches!(build("redis://a,b,redis://c"), Err(ConfigError::BadNode { place: 2, .. }));
     assert_eq!(build("consul://u:secret@a"), Err(ConfigError::UnknownScheme));
 }
 
@@ -38,15 +40,15 @@ fn connection_infos_are_checked_like_urls_and_their_passwords_are_not_shown() {
     let login = info("redis://c").set_redis_settings(RedisConnectionInfo::default().set_password("se,cret/"));
     assert!(!format!("{:?}", with_third_node(login.clone())).contains("cret"));
     assert_eq!(with_third_node(login).build().expect("a client").addresses(), ["a:6379", "b:6379", "c:6379"]);
-    assert!(matches!(
+    assert_matches!(
         with_third_node(info("redis://a/1")).build(),
         Err(ConfigError::DuplicateNode { second: 3, .. })
-    ));
+    );
 
     let certificates = TlsCertificates { client_tls: None, root_cert: None };
     let client = redis::Client::build_with_tls("rediss://c", certificates).expect("a client");
     for tls in [info("rediss://c/#insecure"), client.get_connection_info().clone()] {
-        assert!(matches!(with_third_node(tls).build(), Err(ConfigError::BadNode { place: 3, .. })));
+        assert_matches!(with_third_node(tls).build(), Err(ConfigError::BadNode { place: 3, .. }));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The embedded node as the real Redis client sees it.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -458,7 +459,7 @@ async fn without_auto_join_nodes_vote_only_after_init() {
     let non_voting = error.report().unwrap().count(|answer| *answer == NodeAnswer::Empty);
     assert!(matches!(error, RunError::Acquire(AcquireError::NoQuorum { .. })) && non_voting >= 2, "{error}");
     let first = |floor| FirstStart { floor, trust_restarts: false };
-    assert!(matches!(locks.admin().init(first(MAX_COUNTER)).await, Err(ConfigError::Floor { .. })));
+    assert_matches!(locks.admin().init(first(MAX_COUNTER)).await, Err(ConfigError::Floor { .. }));
     let started = within_deadline(locks.admin().init(first(500))).await.unwrap();
     assert_eq!(started.outcome, JoinOutcome::Started { floor: 501 });
     let guard = within_deadline(locks.try_acquire("job")).await.unwrap();

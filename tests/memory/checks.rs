@@ -1,5 +1,7 @@
 //! A store's checks of back end, operation ID, token and version, and their order.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, Operation, Read, StoreError, Written};
 use redfence_testing::live;
 
@@ -15,7 +17,7 @@ async fn back_end_operation_id_token_and_version_are_checked_in_order(kind: Stor
     assert_eq!(write(&*store, "k", set(b"two", 2).under(&new)).await, applied(2));
     // The back end is checked first: even a replay fails with another back end's token.
     let other = store.write("k", set(b"one", 1).under(&foreign).expecting(9)).await;
-    assert!(matches!(other, Err(StoreError::OtherBackend { .. })), "{other:?}");
+    assert_matches!(other, Err(StoreError::OtherBackend { .. }));
     // Then the operation, then the token, then the version.
     assert_eq!(write(&*store, "k", set(b"one", 1).under(&old).expecting(9)).await, applied(1));
     assert_eq!(write(&*store, "k", set(b"three", 3).under(&old).expecting(9)).await, fenced(5));

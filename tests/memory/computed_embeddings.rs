@@ -1,5 +1,7 @@
 //! Embeddings that a server has computed, in every store that keeps their source.
 
+use std::assert_matches;
+
 use redfence::memory::{
     EmbeddingSource, Entry, Fetch, Put, Query, Read, SourceState, Store, StoreError, dump, new_operation,
 };
@@ -102,7 +104,7 @@ async fn computed_embeddings_give_way_to_the_dimension_of_supplied_ones(kind: St
     commit(store, Put::set("b", b"b").embeddings(&two)).await;
     commit(store, Put::set("c", b"c").computed(&[vec![1.0, 1.0, 0.0]], &model)).await;
     let refused = store.commit(&[Put::set("d", b"d").embeddings(&three)], new_operation()).await;
-    assert!(matches!(refused, Err(StoreError::Dimension { stored: 2, given: 3 })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Dimension { stored: 2, given: 3 }));
     if !store.capabilities().computed_embeddings {
         return;
     }

@@ -1,5 +1,6 @@
 //! The public conformance suite, on the built-in stores and on one with only the required methods.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -39,7 +40,7 @@ async fn existing_only_creates_nothing(kind: StoreKind) {
     let options = StoreOptions::default().timeout(STORE_TIMEOUT).existing_only();
     for _ in 0..2 {
         let absent = url.open_with(PREFIX, &options).await;
-        assert!(matches!(absent, Err(StoreError::NotCreated { .. })), "{absent:?}");
+        assert_matches!(absent, Err(StoreError::NotCreated { .. }));
     }
     drop(fixture.open().await);
     url.open_with(PREFIX, &options).await.expect("it exists").check().await.expect("it is ready");

@@ -1,5 +1,7 @@
 //! SQLite's `write_document` and `nearest`: atomic writes of a value and its embedding, and vector search.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, MAX_DIMENSION, Operation, SqliteStore, Store, StoreError, Written};
 use redfence_testing::live;
 
@@ -80,7 +82,7 @@ async fn value_and_embedding_change_together_or_not_at_all(kind: StoreKind) {
     // A refused write changes neither the value nor the embedding.
     assert_eq!(document(set(b"late", 2).under(&old), &[0.0, 9.0]).await.expect("a reply"), fenced(2));
     let outdated = document(set(b"late", 2).expecting(0), &[0.0, 9.0]).await.expect("a reply");
-    assert!(matches!(outdated, Written::Conflict { .. }), "{outdated:?}");
+    assert_matches!(outdated, Written::Conflict { .. });
     // A replay changes nothing, even with a different embedding.
     assert_eq!(document(set(b"one", 1), &[0.0, 9.0]).await.expect("a reply"), applied(1));
     assert_eq!(nearest_keys(&store, &[1.0, 0.0], 1).await, ["k"]);
@@ -123,9 +125,9 @@ async fn an_embedding_of_another_dimension_is_refused(kind: StoreKind) {
     let store = fixture.sqlite().await;
     put(&store, "k", &[1.0, 2.0, 3.0]).await;
     let other = store.write_document("k", set(b"x", 5).under(&fence(7)), Some(&[1.0, 2.0])).await;
-    assert!(matches!(other, Err(StoreError::Dimension { stored: 3, given: 2 })), "{other:?}");
+    assert_matches!(other, Err(StoreError::Dimension { stored: 3, given: 2 }));
     let other = store.nearest(&[1.0; 4], 1).await;
-    assert!(matches!(other, Err(StoreError::Dimension { stored: 3, given: 4 })), "{other:?}");
+    assert_matches!(other, Err(StoreError::Dimension { stored: 3, given: 4 }));
     // The refused write stored neither its value, its token nor its operation ID.
     assert_eq!(read(&store, "k").await, value_at(b"k", 1));
     assert_eq!(store.backend().await.expect("a reply"), None);
@@ -139,8 +141,8 @@ async fn invalid_embeddings_are_refused(kind: StoreKind) {
     let long = vec![0.0; MAX_DIMENSION + 1];
     for embedding in [&[][..], &[f32::NAN], &[0.0, f32::INFINITY], &long] {
         let refused = store.write_document("k", Change::set(b"x"), Some(embedding)).await;
-        assert!(matches!(refused, Err(StoreError::Embedding { numbers }) if numbers == embedding.len()));
-        assert!(matches!(store.nearest(embedding, 1).await, Err(StoreError::Embedding { .. })));
+        assert_matches!(refused, Err(StoreError::Embedding { numbers }) if numbers == embedding.len());
+        assert_matches!(store.nearest(embedding, 1).await, Err(StoreError::Embedding { .. }));
     }
     assert_eq!(put(&store, "k", &long[1..]).await, applied(1));
     assert_eq!(nearest_keys(&store, &long[1..], 1).await, ["k"]);
@@ -181,10 +183,7 @@ async fn an_empty_store_adopts_the_dimension_of_the_next_embedding(kind: StoreKi
         put(&one, "k", &embedding).await;
         assert_eq!(nearest_keys(&other, &embedding, 9).await, ["k"]);
         let longer = other.write_document("more", Change::set(b"x"), Some(&vec![1.0; dimension + 1])).await;
-        assert!(
-            matches!(longer, Err(StoreError::Dimension { stored, .. }) if stored == dimension),
-            "{longer:?}"
-        );
+        assert_matches!(longer, Err(StoreError::Dimension { stored, .. }) if stored == dimension);
         match step {
             0 => drop(write(&one, "k", Change::remove()).await),
             1 => other.forget("k").await.expect("done"),
@@ -215,7 +214,7 @@ async fn write_and_remove(store: SqliteStore, dimension: usize) {
         }
         match store.nearest(&embedding, 9).await {
             Ok(found) => assert!(found.iter().all(|found| found.key == key), "{found:?}"),
-            Err(error) => assert!(matches!(error, StoreError::Dimension { .. }), "{error:?}"),
+            Err(error) => assert_matches!(error, StoreError::Dimension { .. }),
         }
         write(&store, &key, Change::remove()).await;
     }

@@ -1,5 +1,6 @@
 //! Export and import.
 
+use std::assert_matches;
 use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -55,10 +56,8 @@ async fn a_bad_line_is_named_and_nothing_is_imported(_: StoreKind) {
     ] {
         for text in [format!("{good}\n\n{bad}\n"), format!("[{good},\n\n{bad}]")] {
             let error = dump::import(&store, text.as_bytes(), drop).await.expect_err(bad);
-            assert!(
-                matches!(&error, DumpError::Record { line: 3, problem } if problem.contains(expected)),
-                "{text}: {error}"
-            );
+            assert_matches!(&error, DumpError::Record { line: 3, problem } if problem.contains(expected),
+                "{text}: {error}");
         }
     }
     assert_eq!(store.count("").await.expect("a count"), 0);
@@ -86,7 +85,7 @@ async fn an_incomplete_dump_is_refused(_: StoreKind) {
         [lines[2..].concat(), [lines[0], lines[2], lines[3]].concat(), [lines[0], lines[1], &b].concat()];
     for damaged in (1..a.len() - 1).map(|end| a[..end].to_vec()).chain(gaps) {
         let result = dump::import(&target, &damaged[..], drop).await;
-        assert!(matches!(result, Err(DumpError::Record { .. })), "{}", damaged.escape_ascii());
+        assert_matches!(result, Err(DumpError::Record { .. }), "{}", damaged.escape_ascii());
     }
     assert_eq!(target.count("").await.expect("a count"), 0);
     assert_eq!(dump::import(&target, &[a, b].concat()[..], drop).await.expect("two whole dumps"), 3);
@@ -99,7 +98,7 @@ async fn a_damaged_array_is_refused(_: StoreKind) {
     let damaged = [text.replace(" , ", " "), text.replace("1}]", "1},]"), format!("{text} {text}")];
     for damaged in (1..text.len()).map(|end| text[..end].to_owned()).chain(damaged) {
         let result = dump::import(&store, damaged.as_bytes(), drop).await;
-        assert!(matches!(result, Err(DumpError::Record { line: 1, .. })), "{damaged}: {result:?}");
+        assert_matches!(result, Err(DumpError::Record { line: 1, .. }), "{damaged}: {result:?}");
     }
     for (bytes, cause) in
         [(&b"\x1f\x8b\x08"[..], "gzip"), (b"\xff\xfe[\0", "UTF-16"), (b"{\"key", "truncated")]
@@ -161,10 +160,8 @@ async fn a_large_dump_with_a_late_fault_changes_nothing(_: StoreKind) {
     ] {
         let input = Cursor::new(records(5001, 1) + last);
         let error = async { Import::check(input, drop)?.write(&store, drop).await }.await.expect_err(last);
-        assert!(
-            matches!(&error, DumpError::Record { line: 5002, problem } if problem.contains(expected)),
-            "{last}: {error}"
-        );
+        assert_matches!(&error, DumpError::Record { line: 5002, problem } if problem.contains(expected),
+            "{last}: {error}");
         assert_eq!(store.count("").await.expect("a count"), 1);
     }
 }
@@ -196,10 +193,7 @@ async fn an_interrupted_import_can_be_repeated(_: StoreKind) {
     let input = BufReader::new(FailingReader(Cursor::new(text.clone()), &written, 1000));
     let import = Import::check(input, drop).expect("a valid dump");
     let stopped = import.write(&store, |total| written.store(total, Ordering::Relaxed)).await;
-    assert!(
-        matches!(stopped, Err(DumpError::Interrupted { written: 1001, records: 5002, .. })),
-        "{stopped:?}"
-    );
+    assert_matches!(stopped, Err(DumpError::Interrupted { written: 1001, records: 5002, .. }));
     assert_eq!(store.count("").await.expect("a count"), 1001);
     assert_eq!(transactions(&store, checked(text)).await.last(), Some(&5002));
     assert_eq!(

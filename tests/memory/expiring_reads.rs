@@ -1,6 +1,7 @@
 //! A read without a token finds a value expired, while another transaction is changing it, or without the right to
 //! record the expiry. A direct connection to the database moves the deadline, and plays the other transaction.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ async fn a_read_fails_while_it_cannot_record_an_expiry(kind: StoreKind) {
         CREATE TRIGGER fail BEFORE UPDATE ON redfence_value EXECUTE FUNCTION fail()";
     database.execute(fill_disk).await;
     let failure = store.read("k", None).await;
-    assert!(matches!(failure, Err(StoreError::Unavailable { .. })), "{failure:?}");
+    assert_matches!(failure, Err(StoreError::Unavailable { .. }));
     database.execute("DROP FUNCTION fail CASCADE").await;
     assert_eq!(read(&*store, "k").await, Read::Missing { version: 2 });
 }

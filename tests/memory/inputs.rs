@@ -1,5 +1,7 @@
 //! Values and keys of every kind, and lists of keys.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, MAX_KEY_BYTES, MAX_VALUE_BYTES, Read, Store, StoreError};
 use redfence_testing::live;
 
@@ -57,7 +59,7 @@ async fn values_above_the_limit_are_refused(kind: StoreKind) {
     let store = fixture.open().await;
     let mut value = vec![b'x'; MAX_VALUE_BYTES + 1];
     let refused = store.write("k", Change::set(&value)).await;
-    assert!(matches!(refused, Err(StoreError::TooLarge { bytes }) if bytes == value.len()), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::TooLarge { bytes }) if bytes == value.len());
     assert_eq!(read(&*store, "k").await, Read::Missing { version: 0 });
     value.pop();
     assert_eq!(write(&*store, "k", Change::set(&value)).await, applied(1));
@@ -87,9 +89,9 @@ async fn invalid_keys_are_refused(kind: StoreKind) {
     let store = fixture.open().await;
     for key in ["", "a\0b", &"x".repeat(MAX_KEY_BYTES + 1), &"ä".repeat(MAX_KEY_BYTES / 2 + 1)] {
         let refused = store.read(key, None).await;
-        assert!(matches!(refused, Err(StoreError::Key { .. })), "{refused:?}");
+        assert_matches!(refused, Err(StoreError::Key { .. }));
         let refused = store.write(key, Change::set(b"x")).await;
-        assert!(matches!(refused, Err(StoreError::Key { .. })), "{refused:?}");
+        assert_matches!(refused, Err(StoreError::Key { .. }));
     }
     for key in ["x".repeat(MAX_KEY_BYTES), "ä".repeat(MAX_KEY_BYTES / 2)] {
         assert_eq!(write(&*store, &key, Change::set(b"x")).await, applied(1));

@@ -1,5 +1,7 @@
 //! A key that many locks have used keeps the mark of each.
 
+use std::assert_matches;
+
 use redfence::FencingToken;
 use redfence::memory::{BackendId, Change, Fence, Read, Store, Written};
 
@@ -35,7 +37,7 @@ async fn no_mark_is_dropped(kind: StoreKind) {
         let earlier = store.read("total", Some(&fence(order, 9 + order))).await.expect("a reply");
         assert_eq!(earlier, Read::Fenced { seen: token }, "an earlier holder of order {order}");
         let stale = store.write("total", Change::set(b"y").under(&fence(order, token.get()))).await;
-        assert!(matches!(stale, Ok(Written::Fenced { .. })), "order {order} has missed a write: {stale:?}");
+        assert_matches!(stale, Ok(Written::Fenced { .. }), "order {order} has missed a write: {stale:?}");
         assert_eq!(
             store.read("total", Some(&unnamed)).await.expect("a reply"),
             Read::Fenced { seen: largest }
@@ -70,5 +72,5 @@ async fn an_old_clients_renewal_leaves_a_mark_outside_the_row_stale(kind: StoreK
     add_orders(&*store).await;
     Database::connect(&fixture, kind).await.execute(OLD_RENEWAL).await;
     let stale = store.write("total", Change::set(b"y").under(&fence(0, 10))).await;
-    assert!(matches!(stale, Ok(Written::Fenced { .. })), "{stale:?}");
+    assert_matches!(stale, Ok(Written::Fenced { .. }));
 }

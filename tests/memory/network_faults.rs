@@ -1,5 +1,6 @@
 //! Cancelled writers, unreachable servers, and lost requests and replies.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ async fn a_cancelled_writer_leaves_nothing_locked(kind: StoreKind) {
         let cancelled = store.write("k", Change::set(b"gone").under(&fence));
         let _ = tokio::time::timeout(Duration::from_micros(number * 50), cancelled).await;
         let done = tokio::time::timeout(DEADLINE, write(&*other, "k", Change::set(b"x"))).await;
-        assert!(matches!(done, Ok(Written::Applied { .. })), "round {number}: {done:?}");
+        assert_matches!(done, Ok(Written::Applied { .. }), "round {number}: {done:?}");
     }
     let last = write(&*store, "k", Change::set(b"x").under(&fence(1))).await;
     let Written::Applied { version } = last else { panic!("{last:?}") };
@@ -69,7 +70,7 @@ async fn a_lost_reply_leaves_the_outcome_unknown(kind: StoreKind) {
     stores.wait_for_version(2).await;
     stores.proxy.reset();
     let lost = sent.await.expect("it ends");
-    assert!(matches!(lost, Err(StoreError::Unknown { .. })), "{lost:?}");
+    assert_matches!(lost, Err(StoreError::Unknown { .. }));
     stores.proxy.pass();
     assert_eq!(write(&*stores.proxied, "k", set(b"y", 2).under(&fence(1)).expecting(1)).await, applied(2));
     assert_eq!(read(&*stores.direct, "k").await, value_at(b"y", 2));
@@ -80,7 +81,7 @@ async fn a_request_that_is_lost_is_unknown_and_may_be_sent_again(kind: StoreKind
     let stores = ProxiedStore::start(kind, Duration::from_secs(1)).await;
     stores.proxy.drop_requests();
     let lost = stores.proxied.write("k", set(b"x", 1)).await;
-    assert!(matches!(lost, Err(StoreError::Unknown { .. })), "{lost:?}");
+    assert_matches!(lost, Err(StoreError::Unknown { .. }));
     assert_eq!(read(&*stores.direct, "k").await, Read::Missing { version: 0 });
     stores.proxy.pass();
     assert_write_resumes(&*stores.proxied, 1).await;
@@ -101,10 +102,10 @@ async fn an_unreachable_server_is_unavailable_until_it_returns(kind: StoreKind) 
     let first: &StoreResult<_> = &results[0];
     assert!(first.as_ref().is_err_and(StoreError::is_retryable), "{first:?}");
     for result in &results[1..] {
-        assert!(matches!(result, Err(StoreError::Unavailable { .. })), "{result:?}");
+        assert_matches!(result, Err(StoreError::Unavailable { .. }));
     }
     let opened = stores.fixture.open_at(stores.proxy.addr(), STORE_TIMEOUT).await;
-    assert!(matches!(opened, Err(StoreError::Unavailable { .. })), "{opened:?}");
+    assert_matches!(opened, Err(StoreError::Unavailable { .. }));
     stores.proxy.pass();
     assert_eq!(write(&*stores.proxied, "k", set(b"y", 2)).await, applied(2));
 }
@@ -119,7 +120,7 @@ async fn a_read_whose_reply_is_lost_fails_as_unavailable(kind: StoreKind) {
     eventually(DEADLINE, || stores.proxy.carried() != carried_before).await;
     stores.proxy.reset();
     let lost = reading.await.expect("it ends");
-    assert!(matches!(lost, Err(StoreError::Unavailable { .. })), "{lost:?}");
+    assert_matches!(lost, Err(StoreError::Unavailable { .. }));
     stores.proxy.pass();
     assert_eq!(read(&*stores.proxied, "k").await, Read::Missing { version: 0 });
 }

@@ -1,5 +1,7 @@
 //! A store written by a newer version is refused and left untouched.
 
+use std::assert_matches;
+
 use redfence::memory::{StoreError, StoreOptions, StoreUrl};
 use redfence_testing::live;
 
@@ -18,7 +20,7 @@ async fn assert_refused(url: &str) {
         .expect("a URL")
         .open_with(PREFIX, &StoreOptions::default().timeout(STORE_TIMEOUT))
         .await;
-    assert!(matches!(refused, Err(StoreError::Schema { found: 99, .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Schema { found: 99, .. }));
 }
 
 #[live(multi_thread, on = StoreKind::SQLITE)]

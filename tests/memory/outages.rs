@@ -1,5 +1,6 @@
 //! Failovers, rotated credentials and lost data.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -58,10 +59,7 @@ async fn assert_read_only(store: &dyn Store, cause: &str) {
 }
 
 fn assert_lost<T: std::fmt::Debug>(result: StoreResult<T>, expected: &str) {
-    assert!(
-        matches!(&result, Err(StoreError::DataLoss { evidence, .. }) if evidence.contains(expected)),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(StoreError::DataLoss { evidence, .. }) if evidence.contains(expected));
 }
 
 #[live(multi_thread, on = [StoreKind::Redis])]
@@ -197,7 +195,7 @@ async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
     server.ask::<()>(&["ACL", "SETUSER", "app", "resetpass", ">third"]);
     proxy.reset();
     let result = retry(async || store.ready().await).await;
-    assert!(matches!(result, Err(StoreError::Denied { .. })), "{result:?}");
+    assert_matches!(result, Err(StoreError::Denied { .. }));
 }
 
 #[live(multi_thread, on = [StoreKind::Redis])]
@@ -230,7 +228,7 @@ async fn a_server_that_forgets_is_only_read_until_it_is_corrected(_: StoreKind) 
     assert!(refused.with_causes().contains("appendfsync always") && !refused.is_retryable(), "{refused:?}");
     store.ready().await.expect_err("it accepts no writes");
     assert_eq!(read(&*store, "k").await, value_at(b"old", 1));
-    assert!(matches!(read(&*store, "expired").await, Read::Missing { .. }));
+    assert_matches!(read(&*store, "expired").await, Read::Missing { .. });
     assert_eq!(redfence::memory::dump::export(&*store, "", Vec::new(), drop).await.expect("a dump"), 1);
 
     server.ask::<()>(&["CONFIG", "SET", "appendfsync", "always"]);
@@ -275,7 +273,7 @@ async fn lost_data_is_reported(_: StoreKind) {
     server.ask::<()>(&["DEL", &format!("{PREFIX}value:k")]);
     for error in [store.read("k", None).await.err(), store.write("k", set(b"x", 3).expecting(0)).await.err()]
     {
-        assert!(matches!(&error, Some(StoreError::KeyLost { key, .. }) if key == "k"), "{error:?}");
+        assert_matches!(&error, Some(StoreError::KeyLost { key, .. }) if key == "k");
     }
     let export = redfence::memory::dump::export(&*store, "", Vec::new(), drop).await;
     assert!(export.expect_err("incomplete").to_string().contains("\"k\" was evicted"));
@@ -302,7 +300,7 @@ async fn a_missing_permission_leaves_no_partial_write(_: StoreKind) {
     for command in ["-zadd", "-zrem", "-hdel", "-hset", "-hincrby"] {
         server.ask::<()>(&["ACL", "SETUSER", "app", "+@all", command]);
         let denied = store.write("k", set(b"x", 1)).await;
-        assert!(matches!(denied, Err(StoreError::Denied { .. })), "{command}: {denied:?}");
+        assert_matches!(denied, Err(StoreError::Denied { .. }), "{command}: {denied:?}");
         assert!(!server.exists(&format!("{PREFIX}value:k")), "{command}");
     }
     server.ask::<()>(&["ACL", "SETUSER", "app", "+@all", "-time", "-info", "-config"]);

@@ -1,5 +1,7 @@
 //! PostgreSQL's URLs, TLS, schemas, permissions and row locks.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, PostgresStore, Priority, Put, Query, Read, Store, StoreError, new_operation};
 
 use crate::case::{
@@ -45,7 +47,7 @@ async fn a_newer_schema_is_refused(kind: StoreKind) {
         .await
         .expect("done");
     let refused = PostgresStore::open_within(&url(&fixture), STORE_TIMEOUT).await;
-    assert!(matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. }));
 }
 
 #[live(multi_thread, on = StoreKind::POSTGRES)]
@@ -99,7 +101,7 @@ async fn tls_requires_a_trusted_certificate(_: StoreKind) {
     let store = PostgresStore::open_within(&format!("{url}?sslrootcert={authority}"), STORE_TIMEOUT).await;
     assert_eq!((store.is_ok(), count().await), (true, 1));
     let missing_file = PostgresStore::open(&format!("{url}?sslrootcert=/nowhere/at/all.pem")).await;
-    assert!(matches!(&missing_file, Err(StoreError::Address { problem }) if problem.contains("sslrootcert")));
+    assert_matches!(&missing_file, Err(StoreError::Address { problem }) if problem.contains("sslrootcert"));
 
     server.sql("CREATE USER localhost SUPERUSER");
     let url = format!("postgres://localhost@{}/postgres?sslrootcert={authority}", server.addr());
@@ -114,7 +116,7 @@ async fn invalid_postgres_urls_are_refused(kind: StoreKind) {
     drop(Fixture::start(kind).await);
     for url in ["nonsense", "postgres://tester:secret@localhost/x?nonsense=1", "redis://localhost"] {
         let refused = PostgresStore::open(url).await;
-        assert!(matches!(refused, Err(StoreError::Address { .. })), "{url}: {refused:?}");
+        assert_matches!(refused, Err(StoreError::Address { .. }), "{url}: {refused:?}");
         assert!(!format!("{refused:?}").contains("secret"), "{refused:?}");
     }
 }
@@ -136,7 +138,7 @@ async fn a_write_to_a_locked_row_times_out_without_effect(kind: StoreKind) {
         if error.with_causes().contains("lock timeout") { Ok(error) } else { Err(error) }
     })
     .await;
-    assert!(matches!(refused, Ok(StoreError::Unavailable { .. })), "{refused:?}");
+    assert_matches!(refused, Ok(StoreError::Unavailable { .. }));
     admin.batch_execute("COMMIT").await.expect("done");
     assert_eq!(read(&*with_long_timeout, "k").await, crate::case::value_at(b"x", 1));
     let written = retry(async || store.write("k", set(b"y", 2).expecting(1)).await).await;
@@ -212,10 +214,7 @@ async fn the_second_of_two_racing_back_ends_waits_and_is_refused(kind: StoreKind
     wait_for_lock_waiters(&other, 1).await;
     admin.batch_execute("COMMIT").await.expect("done");
     let refused = reads.await.expect("it ends");
-    assert!(
-        matches!(&refused, Err(StoreError::OtherBackend { stored, .. }) if stored.as_str() == "a"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(StoreError::OtherBackend { stored, .. }) if stored.as_str() == "a");
 }
 
 #[live(multi_thread, on = StoreKind::POSTGRES)]
@@ -239,7 +238,7 @@ async fn permanent_server_errors_are_reported_as_refused(kind: StoreKind) {
         .await
         .expect("done");
     let refused = store.write("k", set(b"x", 1)).await;
-    assert!(matches!(refused, Err(StoreError::Refused { .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Refused { .. }));
     admin_client(&fixture)
         .await
         .batch_execute("ALTER TABLE away RENAME TO redfence_value")
@@ -248,7 +247,7 @@ async fn permanent_server_errors_are_reported_as_refused(kind: StoreKind) {
     assert_eq!(write(&*store, "k", set(b"x", 1)).await, applied(1));
     let missing_database = format!("{}_", url(&fixture));
     let refused = PostgresStore::open_within(&missing_database, STORE_TIMEOUT).await;
-    assert!(matches!(refused, Err(StoreError::Refused { .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Refused { .. }));
 }
 
 #[live(multi_thread, on = StoreKind::POSTGRES)]

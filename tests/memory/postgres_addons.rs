@@ -1,5 +1,6 @@
 //! PostgreSQL with pgvector, and behind PgBouncer.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::memory::{Put, Query, StoreError, conformance, new_operation};
@@ -20,10 +21,7 @@ async fn pgvector() {
     let (store, query) = (open(&limited).await, Query::prefix("").near(vec![1.0, 0.0]));
     store.commit(&[Put::set("k", b"").embeddings(&[vec![2.0, 0.0]])], new_operation()).await.expect("stored");
     let refused = store.search(&query).await;
-    assert!(
-        matches!(&refused, Err(StoreError::Unsupported { what, .. }) if what.contains("CREATE EXTENSION")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(StoreError::Unsupported { what, .. }) if what.contains("CREATE EXTENSION"));
 
     let owner = open(&PostgresServer::url_at(server.addr(), "postgres")).await;
     assert_eq!(conformance::run(&*owner).await.expect("it conforms").skipped, [""; 0]);
@@ -61,7 +59,7 @@ async fn pgbouncer() {
             proxy.reset();
             proxy.pass();
         });
-        assert!(matches!(lost, Err(StoreError::Unknown { .. })), "{mode}: {lost:?}");
+        assert_matches!(lost, Err(StoreError::Unknown { .. }), "{mode}: {lost:?}");
         assert_write_resumes(&*store, 2).await;
 
         let (fence, query) = (fence(1), Query::prefix("").text("x"));

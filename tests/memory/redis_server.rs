@@ -1,5 +1,7 @@
 //! The Redis store with foreign keys, server errors, ACLs and a flushed script cache.
 
+use std::assert_matches;
+
 use redfence::DistributedLock;
 use redfence::memory::recipes::TaskQueue;
 use redfence::memory::{
@@ -46,7 +48,7 @@ async fn a_key_of_another_type_is_refused_and_left_alone(kind: StoreKind) {
         store.read("k", Some(&fence(3))).await.map(|_| ()),
         store.read("k", None).await.map(|_| ()),
     ] {
-        assert!(matches!(result, Err(StoreError::Refused { .. })), "{result:?}");
+        assert_matches!(result, Err(StoreError::Refused { .. }));
     }
     assert_eq!(
         admin_command(&fixture, &["GET", &foreign_key]).await,
@@ -57,7 +59,7 @@ async fn a_key_of_another_type_is_refused_and_left_alone(kind: StoreKind) {
     let index = format!("{PREFIX}keys");
     admin_command(&fixture, &["SET", &index, "theirs"]).await;
     let result = store.write("other", set(b"x", 1).under(&fence(3))).await;
-    assert!(matches!(result, Err(StoreError::Refused { .. })), "{result:?}");
+    assert_matches!(result, Err(StoreError::Refused { .. }));
     assert_eq!(admin_command(&fixture, &["GET", &index]).await, redis::Value::BulkString(b"theirs".to_vec()));
     admin_command(&fixture, &["DEL", &index]).await;
     // Opening rebuilds the index.
@@ -83,7 +85,7 @@ async fn a_newer_redis_schema_is_refused(kind: StoreKind) {
     drop(fixture.open().await);
     admin_command(&fixture, &["HSET", &format!("{PREFIX}store"), "schema", "3"]).await;
     let refused = fixture.open_at(fixture.addr(), STORE_TIMEOUT).await;
-    assert!(matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. }));
 }
 
 #[live(multi_thread, on = StoreKind::REDIS)]
@@ -91,7 +93,7 @@ async fn invalid_redis_urls_are_refused(kind: StoreKind) {
     drop(Fixture::start(kind).await);
     for url in ["", "localhost:6379", "http://localhost", "redis://:secret@"] {
         let refused = RedisStore::open(url, PREFIX).await;
-        assert!(matches!(refused, Err(StoreError::Address { .. })), "{url}: {refused:?}");
+        assert_matches!(refused, Err(StoreError::Address { .. }), "{url}: {refused:?}");
         assert!(!format!("{refused:?}").contains("secret"), "{refused:?}");
     }
 }
@@ -172,7 +174,7 @@ async fn a_full_server_accepts_removals(kind: StoreKind) {
     }
     for growing in [&[Put::remove("absent")][..], &[Put::remove("kept"), Put::set("new", b"x")]] {
         let result = store.commit(growing, new_operation()).await;
-        assert!(matches!(result, Err(StoreError::Unavailable { .. })), "{result:?}");
+        assert_matches!(result, Err(StoreError::Unavailable { .. }));
     }
     assert_eq!(store.keys("", None, 9).await.expect("keys"), ["kept"]);
 }

@@ -1,5 +1,6 @@
 //! An SQLite file that is shared with other processes, other programs and other releases.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -39,7 +40,7 @@ async fn a_newer_schema_is_refused(kind: StoreKind) {
     let admin = Connection::open(fixture.file()).expect("a connection");
     admin.pragma_update(None, "user_version", 3).expect("done");
     let refused = SqliteStore::open(fixture.file()).await;
-    assert!(matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. }));
 }
 
 /// Opening succeeds while another connection holds the write lock, and leaves the file unchanged.
@@ -76,14 +77,14 @@ async fn the_file_of_another_program_is_refused(kind: StoreKind) {
     let foreign = Connection::open(fixture.file()).expect("a connection");
     foreign.execute_batch("CREATE TABLE theirs (x)").expect("done");
     let refused = SqliteStore::open(fixture.file()).await;
-    assert!(matches!(refused, Err(StoreError::Refused { .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Refused { .. }));
     let tables = "SELECT count(*) FROM sqlite_schema";
     let tables: i64 = foreign.query_row(tables, [], |row| row.get(0)).expect("a number");
     assert_eq!(tables, 1, "it is left alone");
     drop(foreign);
     std::fs::write(fixture.file(), "no database at all, but a text that is long enough").expect("written");
     let refused = SqliteStore::open(fixture.file()).await;
-    assert!(matches!(refused, Err(StoreError::Refused { .. })), "{refused:?}");
+    assert_matches!(refused, Err(StoreError::Refused { .. }));
 }
 
 #[live(multi_thread, on = StoreKind::SQLITE)]
@@ -176,10 +177,8 @@ async fn in_memory_paths_are_refused(kind: StoreKind) {
     ];
     for path in memory.iter().copied().chain(["file:/x?vfs=memdb"]) {
         let refused = SqliteStore::open(path).await;
-        assert!(
-            matches!(&refused, Err(StoreError::Address { problem }) if problem.contains("open_in_memory")),
-            "{path:?}: {refused:?}"
-        );
+        assert_matches!(&refused, Err(StoreError::Address { problem }) if problem.contains("open_in_memory"),
+            "{path:?}: {refused:?}");
     }
     let url = format!("file:{}?mode=rwc", fixture.file().display());
     let store = SqliteStore::open(url).await.expect("a file by its URL is a file");

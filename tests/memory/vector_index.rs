@@ -1,5 +1,7 @@
 //! Approximate search on pgvector's HNSW index.
 
+use std::assert_matches;
+
 use redfence::memory::{Filter, Put, Query, Store, StoreError, VectorIndex, conformance, new_operation};
 use serde_json::json;
 
@@ -90,10 +92,7 @@ async fn vector_index() {
     server.sql("CREATE USER app SUPERUSER; CREATE SCHEMA app; ALTER USER app SET search_path = app; ALTER USER app SET enable_sort = off; ALTER USER app SET jit = off");
     let url = format!("postgres://app@{}/postgres", server.addr());
     let (store, index) = (&*open(&url).await, Some(VectorIndex::default()));
-    assert!(
-        matches!(store.set_vector_index(index).await, Err(StoreError::Invalid { .. })),
-        "no dimension yet"
-    );
+    assert_matches!(store.set_vector_index(index).await, Err(StoreError::Invalid { .. }), "no dimension yet");
     fill(store, "a/", 300, 1, 4).await;
     store
         .commit(
@@ -103,7 +102,7 @@ async fn vector_index() {
         .await
         .expect("stored");
     let invalid = store.set_vector_index(Some(VectorIndex::default().m(64))).await;
-    assert!(matches!(invalid, Err(StoreError::Invalid { .. })), "{invalid:?}");
+    assert_matches!(invalid, Err(StoreError::Invalid { .. }));
     store.set_vector_index(index).await.expect("built");
     let identity = || server.sql("SELECT to_regclass('app.redfence_embedding_hnsw')::oid");
     let built = identity();
@@ -136,7 +135,7 @@ async fn vector_index() {
         assert_as_exact(store, query).await;
     }
     let other = store.search(&near("").near(vec![1.0])).await;
-    assert!(matches!(other, Err(StoreError::Dimension { stored: 4, given: 1 })), "{other:?}");
+    assert_matches!(other, Err(StoreError::Dimension { stored: 4, given: 1 }));
     clear(store).await;
     fill(store, "wide/", 60, 3, 4).await;
     assert_as_exact(store, near("")).await;

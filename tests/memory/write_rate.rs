@@ -1,5 +1,7 @@
 //! Measures each store's write rate.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, Written};
 
 use crate::case::fence;
@@ -19,7 +21,7 @@ async fn sequential_fenced_writes_are_timed(kind: StoreKind) {
     for version in 0..WRITES {
         let change = Change::set(b"a value of some length").under(&fence).expecting(version);
         let done = store.write("k", change).await;
-        assert!(matches!(done, Ok(Written::Applied { .. })), "{done:?}");
+        assert_matches!(done, Ok(Written::Applied { .. }));
     }
     let rate = WRITES as f64 / stopwatch.elapsed().as_secs_f64();
     println!("{}: {rate:.0} writes per second", kind.name());

@@ -5,6 +5,7 @@
 
 use redfence_testing as support;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -35,7 +36,7 @@ fn a_compose_implementation_accepts_the_file() {
     let check = |file: &str| {
         let output =
             Command::new("docker-compose").args(["-f", file, "config", "-q"]).output().expect("it runs");
-        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+        (output.status.success(), String::from_utf8_lossy_owned(output.stderr))
     };
     let (accepted, stderr) = check(COMPOSE_FILE);
     assert!(accepted, "{stderr}");
@@ -200,7 +201,7 @@ async fn a_lock_works_on_nodes_with_these_settings() {
     let guard = locks.acquire_timeout("compose", SHORT_DEADLINE).await.expect("it is free");
     let token = guard.token().expect("a token");
     let refused = locks.try_acquire("compose").await;
-    assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AcquireError::Contended { .. }));
     guard.release().await;
     let next = locks.acquire_timeout("compose", SHORT_DEADLINE).await.expect("it was given back");
     assert!(next.token().expect("a token") > token);

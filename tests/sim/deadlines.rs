@@ -1,6 +1,7 @@
 //! The deadlines of the lock, in virtual time. `tests/redis/live` runs the same situations on real servers, and
 //! asserts only their order and outcome.
 
+use std::assert_matches;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -137,7 +138,7 @@ fn b6_b72_without_a_quorum_attempts_and_waits_end_on_time() {
                     for wait in [ms(50), ms(1_000)] {
                         let since = fixture.now();
                         let error = locks.acquire_timeout("r", wait).await.expect_err("no quorum");
-                        assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+                        assert_matches!(error, AcquireError::NoQuorum { .. });
                         fixture.assert_took(since, wait);
                     }
                 }
@@ -166,7 +167,7 @@ fn b12_b13_a_refused_caller_waits_for_its_pauses_or_its_timeout_and_no_longer() 
             ] {
                 let since = fixture.now();
                 let error = request.acquire().await.expect_err("it is held");
-                assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+                assert_matches!(error, AcquireError::Contended { .. });
                 fixture.assert_within(since, min..=max + STEP);
             }
         })

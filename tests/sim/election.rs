@@ -1,5 +1,6 @@
 //! Leader election (`R25`) on Redis nodes, in virtual time. A round trip takes 10 ms.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -288,22 +289,22 @@ fn errors_are_returned_instead_of_waited_out() {
     let classic = harness.client(|builder| builder.mode(Mode::Classic));
     let error =
         harness.call(&classic, async |caller| caller.locks.election(LOCK_NAME).watch().changed().await);
-    assert!(matches!(error, Err(AcquireError::Config(ConfigError::Unsupported { .. }))));
+    assert_matches!(error, Err(AcquireError::Config(ConfigError::Unsupported { .. })));
     let client = harness.client(|builder| builder);
     harness.call(&client, async |caller| {
         let election = caller.locks.election(LOCK_NAME);
         for value in [" a", "a\nb", &"a".repeat(201)] {
-            assert!(matches!(election.candidate(value), Err(ConfigError::LeaderValue { .. })), "{value:?}");
+            assert_matches!(election.candidate(value), Err(ConfigError::LeaderValue { .. }), "{value:?}");
         }
-        assert!(matches!(caller.locks.election("").candidate("a"), Err(ConfigError::EmptyResource)));
+        assert_matches!(caller.locks.election("").candidate("a"), Err(ConfigError::EmptyResource));
         let mut first = election.candidate(&"a".repeat(200)).expect("valid");
         let token = first.campaign().await.expect("free").token();
         assert_eq!(first.campaign().await.expect("the same term").token(), token);
         let second = election.timeout(SECOND).lead("b", async |_| ()).await;
-        assert!(matches!(second, Err(AcquireError::Contended { .. })));
+        assert_matches!(second, Err(AcquireError::Contended { .. }));
         assert!(first.resign().await.is_some() && first.resign().await.is_none());
     });
     (0..2).for_each(|node| harness.world.crash(Host::Node(node)));
     let unknown = harness.call(&client, async |caller| caller.locks.election(LOCK_NAME).leader().await);
-    assert!(matches!(unknown, Err(AcquireError::NoQuorum { .. })), "{unknown:?}");
+    assert_matches!(unknown, Err(AcquireError::NoQuorum { .. }));
 }

@@ -1,5 +1,6 @@
 //! Valid leases that a node does not show, because it has loaded an old dump or could not index them (R27).
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::ExtendError;
@@ -89,7 +90,7 @@ fn a_non_voting_node_does_not_make_a_search_by_owner_value_report_a_loss() {
     let error = harness.call(&successor, async move |caller| {
         caller.locks.resume(JOB, TTL, None, |found| found == owner).await.err()
     });
-    assert!(matches!(error, Some(ExtendError::NoQuorum { .. })), "{error:?}");
+    assert_matches!(error, Some(ExtendError::NoQuorum { .. }));
 
     let absent = |harness: &mut Harness, name| {
         let report =

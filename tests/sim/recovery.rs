@@ -1,6 +1,7 @@
 //! Progress in virtual time: nodes vote again within two seconds and leases survive restarts (R15), and a
 //! split vote has a winner (R16).
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -401,7 +402,7 @@ fn cron(instants: u32, retry: bool, fault: fn(&mut World)) -> Vec<u32> {
                     } else {
                         request.max_attempts(1).acquire().await
                     };
-                    assert!(matches!(result, Ok(_) | Err(AcquireError::Contended { .. })), "{result:?}");
+                    assert_matches!(result, Ok(_) | Err(AcquireError::Contended { .. }));
                     let mut runs = runs.lock().expect("no panic");
                     let (ended, ran) = runs.entry(name).or_default();
                     (*ended, *ran) = (*ended + 1, *ran + u32::from(result.map(|guard| guard.keep()).is_ok()));

@@ -1,7 +1,6 @@
 //! The queue of a key's updates, in virtual time (`R28`).
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ fn decode_count(value: Option<Vec<u8>>) -> u64 {
     value.map_or(0, |text| String::from_utf8(text).expect("digits").parse().expect("a number"))
 }
 
-pub(crate) async fn increment(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
+pub(crate) async fn increment(value: Option<Vec<u8>>) -> Result<Vec<u8>, !> {
     Ok((decode_count(value) + 1).to_string().into_bytes())
 }
 
@@ -92,7 +91,7 @@ fn a_function_never_receives_a_value_older_than_its_call() {
         };
         let read_only = memory.update(KEY, Optimistic, async |value| {
             assert_eq!(decode_count(value), 7);
-            Ok::<_, Infallible>(Edit::Keep)
+            Ok::<_, !>(Edit::Keep)
         });
         // The first write is applied at 15 ms and the second at 16 ms. The first is answered at 20 ms.
         let ms = Duration::from_millis;
@@ -160,9 +159,8 @@ fn a_function_that_hangs_delays_others_for_one_second_in_all() {
 #[test]
 fn slow_functions_that_write_nothing_run_side_by_side_after_a_second() {
     run(async |memory, _| {
-        let read_only = |_| {
-            memory.update(KEY, Adaptive, |_| after(SECOND / 2, async { Ok::<_, Infallible>(Edit::Keep) }))
-        };
+        let read_only =
+            |_| memory.update(KEY, Adaptive, |_| after(SECOND / 2, async { Ok::<_, !>(Edit::Keep) }));
         assert!(
             timeout(SECOND * 2, join_all((0..100).map(read_only))).await.unwrap().iter().all(Result::is_ok)
         );
@@ -213,7 +211,7 @@ fn a_conflict_before_an_inherited_lease_reserves_the_key_uses_no_attempt() {
 #[test]
 fn a_cancelled_holder_ends_its_reservation() {
     run(async |memory, other| {
-        let hung = memory.update(KEY, Locked, |_| pending::<Result<Edit, Infallible>>());
+        let hung = memory.update(KEY, Locked, |_| pending::<Result<Edit, !>>());
         assert!(timeout(SECOND, hung).await.is_err());
         assert_eq!(timeout(ROUND_TRIP * 3, quick_increment(other, Optimistic)).await.unwrap().version, 1);
     });

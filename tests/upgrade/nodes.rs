@@ -1,5 +1,6 @@
 //! Nodes with a release's records grant locks, with tokens above those that the release issued.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::{AcquireError, DistributedLock};
@@ -97,6 +98,6 @@ async fn tokens_continue(fixture: Fixture, nodes: &[RedisServer]) -> Result {
     let second = client(60)?.acquire("value").await?;
     assert!(second.token() > token);
     let rival = client(60)?.try_acquire("value").await;
-    assert!(matches!(rival, Err(AcquireError::Contended { .. })), "{rival:?}");
+    assert_matches!(rival, Err(AcquireError::Contended { .. }));
     Ok(())
 }

@@ -3,6 +3,7 @@
 //!
 //! An operation ID can expire after an hour, so the tests make each store appear freshly written.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -224,7 +225,7 @@ async fn check_tokens_per_lock(store: &dyn Store) -> Result {
     assert_eq!(write("a", 9).await?, fenced(10));
     assert_eq!(write("b", 4).await?, fenced(5));
     let overtaken = write("a", 10).await?;
-    assert!(matches!(overtaken, Written::Fenced { .. }), "{overtaken:?}");
+    assert_matches!(overtaken, Written::Fenced { .. });
     assert_eq!(write("b", 5).await?, Written::Applied { version: 3 });
 
     let yielding = store.commit(&[Put::set("reserved", b"new").yielding()], new_operation()).await?;
@@ -247,7 +248,7 @@ async fn check_repeated_calls(memory: &SharedMemory) -> Result {
     let budget = Budget::new(memory.clone(), "metered");
     let reservation = budget.idempotent("reserve-1").reserve(4).await?;
     let reused = budget.idempotent("reserve-1").reserve(5).await;
-    assert!(matches!(reused, Err(BudgetError::KeyReused)), "{reused:?}");
+    assert_matches!(reused, Err(BudgetError::KeyReused));
     budget.settle(&reservation, 3).await?;
     let account = budget.account().await?;
     assert_eq!((account.spent, account.reserved()), (3, 0));

@@ -1,5 +1,6 @@
 //! A release's stores open, and the work that it left unfinished can be completed.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::memory::recipes::{Budget, BudgetError, Claim, Reservation, TaskError, TaskQueue};
@@ -28,7 +29,7 @@ async fn sqlite(fixture: Fixture) -> Result {
     assert_eq!(store.search(&Query::prefix("").near(vec![0.0, 3.0])).await?.entries[0].value, b"N");
 
     let other_length = store.write_document("up", Change::set(b"U"), Some(&[0.0, 0.0, 1.0])).await;
-    assert!(matches!(other_length, Err(StoreError::Dimension { stored: 2, given: 3 })), "{other_length:?}");
+    assert_matches!(other_length, Err(StoreError::Dimension { stored: 2, given: 3 }));
     store.write_document("north-east", Change::set(b"NE"), Some(&[0.7, 0.7])).await?;
     let nearest = store.nearest(&[0.0, 1.0], 5).await?;
     let values: Vec<_> = nearest.iter().map(|found| String::from_utf8_lossy(&found.value)).collect();
@@ -97,7 +98,7 @@ async fn check_values(store: &dyn Store, seen: FencingToken) -> Result {
 
 pub(crate) async fn check_budget(budget: &Budget, open: &Reservation) -> Result {
     let refused = budget.reserve(64).await;
-    assert!(matches!(refused, Err(BudgetError::Exceeded { available: 63, limit: 100, .. })), "{refused:?}");
+    assert_matches!(refused, Err(BudgetError::Exceeded { available: 63, limit: 100, .. }));
     budget.settle(open, 20).await?;
     assert_eq!(budget.reserve(64).await?.amount(), 64);
     let account = budget.account().await?;
@@ -116,7 +117,7 @@ pub(crate) async fn check_tasks(queue: &TaskQueue) -> Result {
     claims.sort_by_key(|claim| claim.number);
     assert_eq!(claims, [claim("waiting", 1), claim("expired", 2)]);
     let late = queue.complete(&claim("expired", 1)).await;
-    assert!(matches!(late, Err(TaskError::Stale { .. })), "{late:?}");
+    assert_matches!(late, Err(TaskError::Stale { .. }));
     claims.push(claim("claimed", 1));
     for claim in &claims {
         queue.complete(claim).await?;

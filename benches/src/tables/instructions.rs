@@ -1,7 +1,6 @@
 //! The instructions that a Redis server executes per operation, counted by Callgrind.
 //! Unlike times, they hardly depend on the load of the machine.
 
-use std::convert::Infallible;
 use std::fs;
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -35,7 +34,7 @@ async fn updates() {
         .await
         .expect("a store");
     let memory = SharedMemory::new(store.clone()).with_locks(locks(node.url()));
-    let work = |_| async { Ok::<_, Infallible>(b"value".to_vec()) };
+    let work = |_| async { Ok::<_, !>(b"value".to_vec()) };
     memory.update("warm-up", Strategy::Locked, work).await.expect("an update");
     for strategy in [Strategy::Optimistic, Strategy::Locked] {
         update_row(&server, strategy.name(), async |_| {

@@ -53,7 +53,7 @@ impl OpenFailure {
         match error {
             StoreError::NotCreated { store } => Self::NotCreated { store: store.clone() },
             StoreError::Unavailable { store, .. } => {
-                let cause = text.strip_prefix(&format!("{error}: ")).unwrap_or(&text).to_owned();
+                let cause = text.trim_prefix(&format!("{error}: ")).to_owned();
                 Self::Unavailable { store: store.clone(), cause }
             }
             _ => Self::Unavailable { store: UNKNOWN_NAME.to_owned(), cause: text },

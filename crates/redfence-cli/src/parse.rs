@@ -68,7 +68,7 @@ pub(crate) fn duration_text(duration: Duration) -> String {
 
 /// Removes the quotes that an environment file may leave around a list of addresses, and turns semicolons
 /// between addresses into commas.
-pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallible> {
+pub(crate) fn address_list(text: &str) -> Result<String, !> {
     let unquoted =
         ['"', '\''].into_iter().find_map(|quote| text.trim().strip_prefix(quote)?.strip_suffix(quote));
     let text = unquoted.unwrap_or(text);
@@ -89,7 +89,7 @@ pub(crate) fn address_list(text: &str) -> Result<String, std::convert::Infallibl
 pub(crate) fn addresses(text: &str) -> Vec<String> {
     let text = text.trim();
     let mut entries = Vec::new();
-    for part in text.strip_suffix(',').unwrap_or(text).split(',') {
+    for part in text.trim_suffix(',').split(',') {
         let mut entry = String::new();
         for word in part.trim().split_inclusive(char::is_whitespace) {
             let complete = entry.trim().rsplit_once('@').is_some_and(|(_, host)| is_host_and_port(host))

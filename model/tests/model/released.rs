@@ -3,6 +3,8 @@
 //! Each folder in `testdata` is named after the commit of the first release that wrote its files; see
 //! `docs/upgrading.md`. Never regenerate them.
 
+use std::assert_matches;
+
 use redfence_model::explorer::trace::{MarkKind, Trace};
 use redfence_model::world::Action;
 use serde_json::{Value, json};
@@ -102,5 +104,5 @@ fn former_names_in_a_trace_keep_their_meaning() {
     let holders = last.clients.iter().filter(|client| client.in_validity && client.validity_left.is_some());
     assert_eq!(holders.count(), 2);
     let action = serde_json::from_value(json!({"hear": {"client": 1, "nodes": 3, "order": 0}}));
-    assert!(matches!(action, Ok(Action::DeliverTogether { client: 1, nodes: 3, .. })), "{action:?}");
+    assert_matches!(action, Ok(Action::DeliverTogether { client: 1, nodes: 3, .. }));
 }

@@ -49,7 +49,7 @@ impl Server {
             .expect("sent");
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).expect("an answer");
-        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let text = String::from_utf8_lossy_owned(bytes);
         let status = text.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
         Reply { status, head: head.to_ascii_lowercase(), body: body.to_owned() }

@@ -51,7 +51,7 @@ impl Namespace {
 
     /// The namespace without a hash tag that [`new`](Self::new) adds.
     pub fn chosen(&self) -> &str {
-        self.0.strip_suffix(DEFAULT_TAG).unwrap_or(&self.0)
+        self.0.trim_suffix(DEFAULT_TAG)
     }
 
     /// Prepends the namespace to one of redfence's internal keys or channels.

@@ -85,6 +85,8 @@ impl<const MAX: usize> ByNode for RenewPhase<MAX> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use core::time::Duration;
 
     use crate::mutant::Mutants;
@@ -132,11 +134,11 @@ mod tests {
         let mut session = Session::renew(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
         session.handle(&CONFIG, Timestamp::ORIGIN, Input::ReleaseUnderWay(true), &mut Vec::new());
         let out = outputs_after(&mut session, &[HELD, Reply::Tombstone]);
-        assert!(matches!(out[..], [Output::Event(Event::NotExtended { .. })]), "{out:?}");
+        assert_matches!(out[..], [Output::Event(Event::NotExtended { .. })], "{out:?}");
 
         let mut out = Vec::new();
         session.handle(&CONFIG, Timestamp::ORIGIN, Input::ReleaseUnderWay(false), &mut out);
-        assert!(matches!(out[..], [Output::Send { round: Round::Release, .. }]), "{out:?}");
+        assert_matches!(out[..], [Output::Send { round: Round::Release, .. }], "{out:?}");
     }
 
     #[test]
@@ -144,7 +146,7 @@ mod tests {
         for begin in [Session::renew, Session::check] {
             let mut session = begin(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
             let out = outputs_after(&mut session, &[HELD, HELD, Reply::Tombstone]);
-            assert!(matches!(out[..], [Output::Event(Event::Extended { .. })]), "{out:?}");
+            assert_matches!(out[..], [Output::Event(Event::Extended { .. })], "{out:?}");
         }
     }
 }

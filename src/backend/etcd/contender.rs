@@ -8,8 +8,8 @@
 //! depend on the number of waiters.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{
@@ -25,6 +25,7 @@ use crate::lease::report::NodeError;
 use crate::proto::connection::patience::reply_limit;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
+use crate::sync::Mutex;
 
 /// A watch can fail silently, so the queue is also read at this interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -233,12 +234,12 @@ impl Contender for EtcdContender {
         self.check_predecessor(&view)?;
         let token = FencingToken::from_wire(u64::try_from(own_key.create_revision()).unwrap_or(0));
         let first = view.predecessor.is_none();
-        *self.pending_view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+        *self.pending_view.lock() = Some(view);
         Ok(Some(Enqueued { token, granted, first }))
     }
 
     async fn wait_until_first(&self) -> Result<(), QueueError> {
-        let mut pending_view = self.pending_view.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut pending_view = self.pending_view.lock().take();
         loop {
             let view = match pending_view.take() {
                 Some(view) => view,

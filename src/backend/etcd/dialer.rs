@@ -71,7 +71,7 @@ impl Dialer {
             Some((user, rest)) => (Some(user), rest),
             None => (None, rest),
         };
-        let server = ADDRESS_FORMAT.host_and_port(position, rest.strip_suffix('/').unwrap_or(rest), None)?;
+        let server = ADDRESS_FORMAT.host_and_port(position, rest.trim_suffix('/'), None)?;
         let address = format!("{scheme}://{server}");
         let (user, password) = match user.and_then(|user| user.split_once(':')) {
             Some((name, password)) => (Some(decoded(name)), Some(Credentials::new(decoded(password)))),

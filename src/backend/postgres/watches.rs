@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -20,6 +20,7 @@ use crate::lease::report::NodeError;
 use crate::net::connect::Executor;
 use crate::proto::Ttl;
 use crate::proto::connection::patience::reply_limit;
+use crate::sync::Mutex;
 
 /// Without notifications, the pause between polls grows from the first to the second of these.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
@@ -117,7 +118,7 @@ fn keep_running<F: Future<Output = ()> + Send + 'static>(
     task: &Task,
     start: impl FnOnce() -> F,
 ) {
-    let mut task = task.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut task = task.lock();
     let is_shared = executor.is_shared();
     if task.as_ref().is_none_or(|(task, was_shared)| task.is_finished() || *was_shared != is_shared) {
         *task = Some((AbortOnDropHandle::new(executor.spawn(start())), is_shared));
@@ -139,7 +140,7 @@ impl Drop for Watch<'_> {
 
 impl WatchRegistry {
     fn watchers(&self) -> MutexGuard<'_, BTreeMap<EntryId, Arc<Watcher>>> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watchers.lock()
     }
 
     fn wake(&self, entry: EntryId) {

@@ -70,6 +70,8 @@ impl AddressFormat {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ADDRESS_FORMAT: AddressFormat = AddressFormat { backend: "test", expected: "host:port" };
@@ -83,7 +85,7 @@ mod tests {
         assert_eq!(read("[::1]", Some(7)).unwrap(), "[::1]:7");
         for wrong in ["", ":1", "a", "a:", "a:x", "a:0", "a:70000", "a b:1", "a/b:1", "u:p@a:1"] {
             let error = read(wrong, None).unwrap_err();
-            assert!(matches!(error, ConfigError::BadEndpoint { .. }), "{wrong:?}");
+            assert_matches!(error, ConfigError::BadEndpoint { .. }, "{wrong:?}");
             assert!(!error.to_string().contains("u:p"), "{error}");
         }
     }

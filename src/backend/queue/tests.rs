@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime")]
 
+use std::assert_matches;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -291,10 +292,10 @@ async fn validity_counts_from_before_a_renewal_was_sent() {
     let left = guard.extend(TTL).await.unwrap();
     assert!(left > TTL * 8 / 10 && left < TTL * 84 / 100, "{left:?}");
     let longer = guard.extend(TTL * 2).await.unwrap_err();
-    assert!(matches!(longer, ExtendError::Config(ConfigError::TtlFixed { .. })), "{longer}");
+    assert_matches!(longer, ExtendError::Config(ConfigError::TtlFixed { .. }));
     fixture.silence(true);
     let silent = guard.extend(TTL).await.unwrap_err();
-    assert!(matches!(silent, ExtendError::NoQuorum { remaining, .. } if remaining > TTL / 2), "{silent}");
+    assert_matches!(silent, ExtendError::NoQuorum { remaining, .. } if remaining > TTL / 2);
     assert!(guard.is_held(), "what was promised before still holds");
 }
 
@@ -341,7 +342,7 @@ async fn b84_a_waiter_whose_entry_is_gone_gets_an_error_and_no_lock() {
         fixture.script.first.notify_one();
     };
     let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::Forever), gone);
-    assert!(matches!(acquired, Err(AcquireError::PlaceLost { .. })), "{acquired:?}");
+    assert_matches!(acquired, Err(AcquireError::PlaceLost { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -355,7 +356,7 @@ async fn a_first_entry_without_a_confirmed_keep_alive_gets_no_lock() {
         fixture.script.first.notify_one();
     };
     let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::Forever), become_first);
-    assert!(matches!(acquired, Err(AcquireError::NoQuorum { .. })), "{acquired:?}");
+    assert_matches!(acquired, Err(AcquireError::NoQuorum { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -364,13 +365,13 @@ async fn a_timeout_distinguishes_contention_from_an_outage() {
     let since = Instant::now();
     let held = fixture.acquire(false, Wait::AtMost(TTL)).await.unwrap_err();
     assert_took(since, TTL);
-    assert!(matches!(held, AcquireError::Contended { .. }), "{held}");
+    assert_matches!(held, AcquireError::Contended { .. });
     let silence = async {
         sleep(Duration::from_secs(1)).await;
         fixture.silence(true);
     };
     let (outage, ()) = tokio::join!(fixture.acquire(false, Wait::AtMost(TTL)), silence);
-    assert!(matches!(outage, Err(AcquireError::NoQuorum { .. })), "{outage:?}");
+    assert_matches!(outage, Err(AcquireError::NoQuorum { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -402,7 +403,7 @@ async fn an_unanswered_keep_alive_does_not_outlast_the_callers_timeout() {
     let wait = TTL * 27 / 100 + Duration::from_millis(50);
     let since = Instant::now();
     let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::AtMost(wait)), become_first);
-    assert!(matches!(acquired, Err(AcquireError::NoQuorum { .. })), "{acquired:?}");
+    assert_matches!(acquired, Err(AcquireError::NoQuorum { .. }));
     assert!(since.elapsed() <= wait + Duration::from_millis(2), "{:?}", since.elapsed());
 }
 
@@ -425,7 +426,7 @@ async fn an_attempt_at_a_silent_service_ends_with_the_node_timeout_or_the_wait()
     for (wait, expected) in [(Wait::No, NODE_TIMEOUT), (Wait::AtMost(short), short)] {
         let since = Instant::now();
         let error = fixture.acquire(false, wait).await.unwrap_err();
-        assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+        assert_matches!(error, AcquireError::NoQuorum { .. });
         assert_took(since, expected);
     }
 }

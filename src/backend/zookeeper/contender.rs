@@ -5,7 +5,7 @@
 //! parents.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use zookeeper_client::{Acls, CreateMode, Error, Stat};
@@ -21,6 +21,7 @@ use crate::lease::report::NodeError;
 use crate::proto::connection::patience::reply_limit;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
+use crate::sync::Mutex;
 
 /// A watch can fail silently, so the watched znodes are also read at this interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -90,7 +91,7 @@ impl ZooKeeperContender {
             );
             return Err(self.sessions.report_for_all(NodeError::Unsupported(why)));
         };
-        *self.path_share.lock().unwrap_or_else(PoisonError::into_inner) = Some(share);
+        *self.path_share.lock() = Some(share);
         Ok(())
     }
 
@@ -193,7 +194,7 @@ impl ZooKeeperContender {
     /// its predecessor goes, and not when a waiter arrives.
     async fn wait_for_predecessors(&self, session: &Session) -> Result<(), WaitError> {
         let own_path = self.path.get().ok_or(Error::NoNode)?;
-        let mut known_predecessor = self.predecessor.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut known_predecessor = self.predecessor.lock().take();
         loop {
             let predecessor = match known_predecessor.take() {
                 Some(predecessor) => predecessor,
@@ -300,7 +301,7 @@ impl Contender for ZooKeeperContender {
         }
         let token = FencingToken::from_wire(u64::try_from(stat.czxid).unwrap_or(0));
         let predecessor = position.checked_sub(1).map(|predecessor| znodes[predecessor].path.clone());
-        *self.predecessor.lock().unwrap_or_else(PoisonError::into_inner) = predecessor;
+        *self.predecessor.lock() = predecessor;
         Ok(Some(Enqueued {
             token,
             granted: session.timeout().granted(self.ttl.as_duration()),
@@ -390,7 +391,7 @@ impl Contender for ZooKeeperContender {
             Err(Error::NoNode) => false,
             Err(error) => return Err(self.error(session, error, deadline).await),
         };
-        *self.path_share.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.path_share.lock() = None;
         Ok(was_there)
     }
 

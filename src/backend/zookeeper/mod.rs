@@ -226,7 +226,7 @@ fn parse_connect_string(connect: &str) -> Result<(Vec<String>, String), ConfigEr
         .map(|(server, position)| ADDRESS_FORMAT.host_and_port(position, server.trim(), Some(DEFAULT_PORT)))
         .collect::<Result<_, _>>()?;
     AddressFormat::check_distinct(&servers)?;
-    let chroot = chroot.strip_suffix('/').unwrap_or(chroot);
+    let chroot = chroot.trim_suffix('/');
     let segments = chroot.split('/').skip(1);
     for segment in segments {
         if matches!(segment, "" | "." | "..") || segment.contains(char::is_control) {
@@ -238,6 +238,8 @@ fn parse_connect_string(connect: &str) -> Result<(Vec<String>, String), ConfigEr
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::proto::queue::Liveness;
 
@@ -250,9 +252,9 @@ mod tests {
             (servers(&["a:1", "b:2"]), "/locks/x".to_owned())
         );
         for wrong in ["", ",", "a,,b", "a:1//x", "a:1/x/../y", "a:0", "a b"] {
-            assert!(matches!(parse_connect_string(wrong), Err(ConfigError::BadEndpoint { .. })), "{wrong:?}");
+            assert_matches!(parse_connect_string(wrong), Err(ConfigError::BadEndpoint { .. }), "{wrong:?}");
         }
-        assert!(matches!(parse_connect_string("a,a:2181"), Err(ConfigError::DuplicateNode { .. })));
+        assert_matches!(parse_connect_string("a,a:2181"), Err(ConfigError::DuplicateNode { .. }));
     }
 
     #[test]

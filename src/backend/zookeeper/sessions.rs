@@ -1,7 +1,7 @@
 //! Finds a working session for a call, limits the time of its requests, and reports their failures.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, join_all};
@@ -20,6 +20,7 @@ use crate::lease::clock::Clock;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::net::connect::{Connecting, Network};
 use crate::proto::{NodeId, Timestamp, Ttl};
+use crate::sync::Mutex;
 
 /// Listing a missing znode tests a connection, and needs no permission.
 const NO_ZNODE: &str = "/redfence-connection-test";
@@ -191,7 +192,7 @@ impl Sessions {
     }
 
     fn pools(&self) -> MutexGuard<'_, Pools> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pools.lock()
     }
 
     /// Awaits a request for four fifths of the time until `deadline`, which leaves time to probe the servers.

@@ -1,5 +1,6 @@
 //! What the Rust interface adds to the steps: its locks, and its errors.
 
+use std::assert_matches;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,7 +27,7 @@ async fn only_the_holder_of_the_lock_updates_and_only_while_it_holds() {
     let (locks, path, _servers) = set_up().await;
     let guard = locks.acquire(&lock_name(&path).unwrap()).await.unwrap();
     let other = locks.file(&path).timeout(Duration::ZERO).update(append).await;
-    assert!(matches!(other, Err(FileError::Acquire(AcquireError::Contended { .. }))), "{other:?}");
+    assert_matches!(other, Err(FileError::Acquire(AcquireError::Contended { .. })));
 
     let own = locks.file(&path).under(&guard);
     let for_task = own.clone();
@@ -34,9 +35,9 @@ async fn only_the_holder_of_the_lock_updates_and_only_while_it_holds() {
     assert_eq!(updating.await.unwrap().unwrap(), "x");
     // The guard does not learn of this release.
     locks.release_owner(guard.resource(), guard.owner()).await.unwrap();
-    assert!(matches!(own.update(append).await, Err(FileError::LeaseLost { .. })));
+    assert_matches!(own.update(append).await, Err(FileError::LeaseLost { .. }));
     guard.release().await;
-    assert!(matches!(own.update(append).await, Err(FileError::LeaseLost { .. })));
+    assert_matches!(own.update(append).await, Err(FileError::LeaseLost { .. }));
     assert_eq!(fs::read_to_string(&path).unwrap(), "x");
 }
 
@@ -50,7 +51,7 @@ async fn a_lease_that_is_broken_during_the_function_writes_nothing() {
         let change =
             async |_| locks.release_owner(guard.resource(), guard.owner()).await.map(|_| new.to_owned());
         let updated = request.try_update(&change).await;
-        assert!(matches!(updated, Err(FileError::LeaseLost { .. })), "{updated:?}");
+        assert_matches!(updated, Err(FileError::LeaseLost { .. }));
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "old");
 }
@@ -60,7 +61,7 @@ async fn a_failed_or_dropped_update_leaves_no_file_and_no_lock() {
     let (locks, path, (folder, _nodes)) = set_up().await;
     let request = locks.file(&path);
     let failed = request.try_update(async |_: Option<String>| Err("no")).await;
-    assert!(matches!(failed, Err(FileError::Work("no"))));
+    assert_matches!(failed, Err(FileError::Work("no")));
 
     let started = tokio::sync::Notify::new();
     let stalled = request.try_update(|_: Option<String>| {
@@ -82,7 +83,7 @@ async fn a_file_that_is_being_saved_is_not_read() {
     let (locks, path, _servers) = set_up().await;
     let mut saving = fs::File::create(&path).unwrap();
     let refused = locks.file(&path).update(|_: Option<String>| unreachable!("the file is incomplete")).await;
-    assert!(matches!(refused, Err(FileError::Conflicts { is_open: true, .. })), "{refused:?}");
+    assert_matches!(refused, Err(FileError::Conflicts { is_open: true, .. }));
     saving.write_all(b"saved").unwrap();
     drop(saving);
     assert_eq!(locks.file(&path).update(append).await.unwrap(), "savedx");

@@ -92,7 +92,7 @@ impl FromStr for StoreUrl {
     type Err = StoreError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let pairs = text.strip_prefix("postgres:").unwrap_or(text);
+        let pairs = text.trim_prefix("postgres:");
         if is_key_value(pairs) {
             return Ok(Self::Postgres(pairs.to_owned()));
         }
@@ -155,6 +155,8 @@ fn feature_disabled_error(feature: &str) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -194,7 +196,7 @@ mod tests {
     fn in_memory_sqlite_and_unknown_urls_are_refused() {
         assert_eq!("sqlite:a.db".parse::<StoreUrl>().unwrap(), StoreUrl::Sqlite("a.db".into()));
         for invalid in ["sqlite:", "sqlite::memory:", "memory"] {
-            assert!(matches!(invalid.parse::<StoreUrl>(), Err(StoreError::Address { .. })), "{invalid}");
+            assert_matches!(invalid.parse::<StoreUrl>(), Err(StoreError::Address { .. }), "{invalid}");
         }
     }
 }

@@ -291,7 +291,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// interruption, a second call recognizes the temporary name and completes the reset.
 async fn default_reset_tokens<S: Store + ?Sized>(store: &S) -> Result<(), StoreError> {
     let Some(stored) = store.backend().await? else { return Ok(()) };
-    let name = stored.as_str().strip_suffix(RESET_SUFFIX).unwrap_or(stored.as_str());
+    let name = stored.as_str().trim_suffix(RESET_SUFFIX);
     let backend = BackendId::new(name);
     let temporary = BackendId::new(format!("{name}{RESET_SUFFIX}"));
     store.change_backend(&backend, &temporary).await?;

@@ -1,7 +1,9 @@
 //! Decides, for each key, whether the adaptive strategy takes the lock.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
+
+use crate::sync::Mutex;
 
 /// The thresholds at which [`Strategy::Adaptive`](crate::memory::Strategy::Adaptive) starts and stops taking
 /// the lock. Each [`SharedMemory`](crate::memory::SharedMemory) decides separately for each key:
@@ -73,7 +75,7 @@ impl LockedKeys {
     }
 
     fn keys(&self) -> MutexGuard<'_, HashMap<String, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

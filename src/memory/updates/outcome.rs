@@ -1,7 +1,5 @@
 //! The result and the errors of an update.
 
-use std::convert::Infallible;
-
 use crate::lock::error::AcquireError;
 use crate::memory::store::fault::with_causes;
 use crate::memory::{Operation, StoreError};
@@ -26,7 +24,7 @@ pub struct Updated {
 /// Why an update failed, or why its outcome is unknown.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum UpdateError<E = Infallible> {
+pub enum UpdateError<E = !> {
     /// The work itself failed; nothing was written.
     #[error("the work failed")]
     Work(#[source] E),

@@ -1,6 +1,6 @@
 //! Optimistic updates with lost replies, exhausted attempts and failing functions.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -14,7 +14,7 @@ fn parse_count(value: Option<Vec<u8>>) -> u64 {
     value.map_or(0, |text| String::from_utf8(text).unwrap().parse().unwrap())
 }
 
-async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
+async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, !> {
     tokio::task::yield_now().await;
     Ok((parse_count(value) + 1).to_string().into_bytes())
 }
@@ -76,7 +76,7 @@ async fn a_write_that_never_gets_a_reply_has_an_unknown_outcome() {
     let memory = SharedMemory::new(UnresponsiveStore(InProcessStore::default()));
     let memory = memory.backoff(Duration::from_micros(10), Duration::from_micros(10));
     let error = memory.update("n", Strategy::Optimistic, plus_one).await.unwrap_err();
-    assert!(matches!(error, UpdateError::Unknown { .. }), "{error:?}");
+    assert_matches!(error, UpdateError::Unknown { .. });
 }
 
 #[tokio::test]
@@ -90,12 +90,12 @@ async fn conflicts_end_at_max_attempts_and_write_nothing() {
             let store = Arc::clone(&store);
             async move {
                 store.write("n", Change::set(b"7")).await.unwrap();
-                Ok::<_, Infallible>(b"mine".to_vec())
+                Ok::<_, !>(b"mine".to_vec())
             }
         })
         .await
         .unwrap_err();
-    assert!(matches!(error, UpdateError::Conflicts { attempts: 3 }), "{error:?}");
+    assert_matches!(error, UpdateError::Conflicts { attempts: 3 });
     assert_eq!((parse_count(memory.get("n").await.unwrap()), tried.into_inner()), (7, 3));
 }
 
@@ -103,12 +103,11 @@ async fn conflicts_end_at_max_attempts_and_write_nothing() {
 async fn work_that_fails_or_changes_nothing_writes_nothing() {
     let memory = SharedMemory::new(InProcessStore::default());
     let failed = memory.update("n", Strategy::Optimistic, |_| async { Err::<Edit, _>("no") }).await;
-    assert!(matches!(failed, Err(UpdateError::Work("no"))));
+    assert_matches!(failed, Err(UpdateError::Work("no")));
     memory.update("n", Strategy::Optimistic, plus_one).await.unwrap();
-    let kept = memory.update("n", Strategy::Optimistic, |_| async { Ok::<_, Infallible>(Edit::Keep) }).await;
+    let kept = memory.update("n", Strategy::Optimistic, |_| async { Ok::<_, !>(Edit::Keep) }).await;
     assert_eq!(kept.unwrap().version, 1);
-    let removed =
-        memory.update("n", Strategy::Optimistic, |_| async { Ok::<_, Infallible>(Edit::Remove) }).await;
+    let removed = memory.update("n", Strategy::Optimistic, |_| async { Ok::<_, !>(Edit::Remove) }).await;
     assert_eq!((removed.unwrap().version, memory.get("n").await.unwrap()), (2, None));
 }
 
@@ -116,7 +115,7 @@ async fn work_that_fails_or_changes_nothing_writes_nothing() {
 async fn only_an_update_that_takes_the_lock_needs_locks() {
     let memory = SharedMemory::new(InProcessStore::default());
     let error = memory.update("n", Strategy::Locked, plus_one).await.unwrap_err();
-    assert!(matches!(error, UpdateError::NoLocks), "{error:?}");
+    assert_matches!(error, UpdateError::NoLocks);
     // The adaptive strategy needs locks only after repeated conflicts.
     memory.update("n", Strategy::Adaptive, plus_one).await.unwrap();
 }
@@ -131,7 +130,7 @@ fn concurrent_updates_without_a_conflict_need_no_timers() {
     );
     let (written, refused) = tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(both);
     assert_eq!(written.unwrap().conflicts, 0);
-    assert!(matches!(refused, Err(UpdateError::Work("refused"))));
+    assert_matches!(refused, Err(UpdateError::Work("refused")));
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! Rate-limits warnings, because a failing store or a contended key can fail many updates per second.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::proto::Timestamp;
+use crate::sync::Mutex;
 
 /// The minimum time between two warnings with the same cause.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ impl WarningLimiter {
     /// Returns the number of suppressed warnings if one may be logged now. Otherwise counts this one as
     /// suppressed.
     pub(super) fn permit(&self, cause: WarningCause, now: Timestamp) -> Option<u64> {
-        let mut causes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut causes = self.0.lock();
         let Some((_, warned_at, suppressed)) = causes.iter_mut().find(|(known, ..)| *known == cause) else {
             causes.push((cause, now, 0));
             return Some(0);

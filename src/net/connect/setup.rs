@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -60,17 +61,6 @@ impl State {
     }
 }
 
-struct StepGuard<'a>(&'a Setup, (StepId, Timestamp));
-
-impl Drop for StepGuard<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0.updated_state();
-        if let Some(index) = state.running.iter().position(|entry| *entry == self.1) {
-            state.running.remove(index);
-        }
-    }
-}
-
 impl Setup {
     /// `request_timeout` raises the limit of a step.
     pub(super) fn new(request_timeout: Duration, clock: Arc<dyn Clock>) -> Self {
@@ -98,15 +88,22 @@ impl Setup {
     ) -> io::Result<T> {
         let step_id = (step, subject.to_owned());
         let started = self.clock.now();
-        let running = StepGuard(self, (step_id.clone(), started));
-        self.updated_state().running.push(running.1.clone());
+        self.updated_state().running.push((step_id.clone(), started));
+        let _running = DropGuard::new((step_id.clone(), started), |ended| {
+            let mut state = self.updated_state();
+            if let Some(index) = state.running.iter().position(|entry| *entry == ended) {
+                state.running.remove(index);
+            }
+        });
         let result = timeout(self.limit, work).await;
         let is_quick = self.clock.now().since(started) < SLOW_THRESHOLD;
         let has_failed = !matches!(result, Ok(Ok(_)));
-        match result.is_err() || if is_quick { step == Step::Tls } else { has_failed } {
-            true => self.updated_state().suspect.insert(step_id.clone()),
-            false => self.updated_state().suspect.remove(&step_id),
-        };
+        let is_suspect = result.is_err() || if is_quick { step == Step::Tls } else { has_failed };
+        if is_suspect {
+            self.updated_state().suspect.insert(step_id.clone());
+        } else {
+            self.updated_state().suspect.remove(&step_id);
+        }
         let timeout_message = || format!("{} took over {:?}", describe(&step_id), self.limit);
         result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, timeout_message())))
     }

@@ -1,10 +1,11 @@
 //! Takes a connection from the pool, and keeps the connection usable if its caller is cancelled.
 
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::time::Duration;
 
 use deadpool::managed::{Object, PoolError};
-use futures_util::future::{BoxFuture, FusedFuture, FutureExt};
+use futures_util::future::{FusedFuture, FutureExt};
 use tokio::time::timeout;
 
 use super::ConnectError;
@@ -90,18 +91,12 @@ impl Drop for InUse {
 pub(crate) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> T {
-    struct Unfinished<T: Send + 'static>(Option<BoxFuture<'static, T>>);
-
-    impl<T: Send + 'static> Drop for Unfinished<T> {
-        fn drop(&mut self) {
-            if let (Some(work), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-                runtime.spawn(async move { drop(work.await) });
-            }
+    let mut unfinished = DropGuard::new(Box::pin(work), |work| {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { drop(work.await) });
         }
-    }
-
-    let mut unfinished = Unfinished(None);
-    let output = unfinished.0.insert(Box::pin(work)).await;
-    unfinished.0 = None;
+    });
+    let output = unfinished.as_mut().await;
+    drop(DropGuard::dismiss(unfinished));
     output
 }

@@ -4,7 +4,6 @@
 //! up to 0.4.0, they mean `a` and then `b`. If both are primaries, either choice would grant locks that other
 //! clients hold, so the connection is refused.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio_postgres::Config;
@@ -14,6 +13,7 @@ use super::address::is_socket;
 use super::hosts::{Hosts, address};
 use super::parameters::Parameters;
 use crate::net::fault::{ErrorClass, with_causes};
+use crate::sync::Mutex;
 
 /// How long a silent host, which may be a failed standby, delays the first connection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ impl OverriddenHosts {
             async move { Ok((dialing.await?, overridden)) }
         });
         let (connection, overridden) = connecting.await?;
-        let accepted = || self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        let accepted = || self.accepted.lock();
         let ours = primary(&connection);
         let Some(host) = overridden else { return Ok(connection) };
         // Only a primary can grant locks, and one that has passed the check need not repeat it.

@@ -172,7 +172,7 @@ impl Parameters {
             |value: &[u8]| value.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect::<Vec<_>>();
         for pair in pairs() {
             let (name, value) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED_FORMAT}"))?;
-            let name = String::from_utf8_lossy(&decoded(name)).into_owned();
+            let name = String::from_utf8_lossy_owned(decoded(name));
             let value = decoded(value);
             match name.as_str() {
                 "host" => {

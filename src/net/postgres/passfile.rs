@@ -23,7 +23,7 @@ pub(super) fn password(file: &Path, wanted: [&str; 4]) -> Option<Vec<u8>> {
 fn find(content: &[u8], wanted: [&str; 4]) -> Option<Vec<u8>> {
     let mut lines = content.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
     lines.find_map(|line| {
-        let mut rest = line.strip_suffix(b"\r").unwrap_or(line);
+        let mut rest = line.trim_suffix(b"\r");
         for value in wanted {
             let (text, after) = field(rest);
             // Look for the wildcard in the raw line, because an escaped `*` matches only itself.

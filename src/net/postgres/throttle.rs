@@ -5,7 +5,7 @@
 //! requests, and does so slowly: each extension then occupies a connection for long, and leases would expire before the
 //! pool has grown.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -14,6 +14,7 @@ use super::ConnectError;
 use crate::net::connect::{Network, RoundTrip};
 use crate::net::fault::{ErrorClass, with_causes};
 use crate::proto::Timestamp;
+use crate::sync::Mutex;
 
 /// The pause after a failure is a quarter of the outage so far, within these bounds. A short outage therefore
 /// costs a holder little more of its TTL than the outage itself.
@@ -123,7 +124,7 @@ impl ConnectThrottle {
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::net::connect::{Network, Peer};
 use crate::net::connector::ByteStream;
 #[cfg(feature = "tls-no-provider")]
 use crate::net::tls::{Client, Verify};
+use crate::sync::Mutex;
 
 /// What connections need besides the URL.
 #[derive(Clone)]
@@ -211,11 +212,11 @@ impl LentStream {
 
     /// The stream, once the connection and its driver have been dropped.
     pub(crate) fn take_back(self) -> Option<Box<dyn ByteStream>> {
-        Some(Arc::into_inner(self.0)?.into_inner().unwrap_or_else(PoisonError::into_inner).stream)
+        Some(Arc::into_inner(self.0)?.into_inner().stream)
     }
 
     fn state(&self) -> MutexGuard<'_, StreamState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds the primary of a Sentinel group or of a cluster's slot, by asking all known members at once.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -18,6 +18,7 @@ use crate::proto::Timestamp;
 use crate::proto::connection::primary::{self, Elected, Electorate, Purpose, Undecided};
 use crate::proto::node::keys::Slot;
 use crate::proto::node::namespace::hash_tag;
+use crate::sync::Mutex;
 
 /// How long the remaining members may take once enough have named a primary.
 const GRACE_PERIOD: Duration = Duration::from_millis(50);
@@ -109,8 +110,7 @@ impl Group {
     ) -> BoxFuture<'a, Result<Result<FoundPrimary, NodeError>, NodeError>> {
         Box::pin(async move {
             let seeds: Vec<_> = self.target.seeds.iter().map(|seed| seed.addr().clone()).collect();
-            let Members { primaries, replicas } =
-                self.known_members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let Members { primaries, replicas } = self.known_members.lock().clone();
             let electorate = match self.target.topology {
                 Topology::Sentinel => Electorate::Sentinels,
                 _ => Electorate::Cluster,
@@ -120,9 +120,8 @@ impl Group {
             let error = self.collect_views(&mut election, known, needs_replies).await;
             let dispute = match election.result() {
                 Ok(Elected { primary, detail, by_majority }) => {
-                    *self.known_members.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
-                    *self.last_primary.lock().unwrap_or_else(PoisonError::into_inner) =
-                        Some(primary.address.clone());
+                    *self.known_members.lock() = detail.clone();
+                    *self.last_primary.lock() = Some(primary.address.clone());
                     let members = [&seeds, &detail.primaries, &detail.replicas];
                     self.connections.retain(|address| members.iter().any(|list| list.contains(address)));
                     let is_known = known.is_some_and(|known| election.are_one(known, primary));
@@ -146,7 +145,7 @@ impl Group {
         known: Option<&Server>,
         needs_replies: bool,
     ) -> NodeError {
-        let last_primary = self.last_primary.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last_primary = self.last_primary.lock().clone();
         let likely = last_primary.as_ref().filter(|_| known.is_none());
         let query = |member: ConnectionAddr| async move {
             let view = match self.target.topology {

@@ -1,6 +1,7 @@
 //! The connections on which a group's Sentinels and servers are asked for the primary.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,15 +35,6 @@ struct Member {
     server: Connected,
     /// A Sentinel's own ID. Empty for other servers, and if it is unavailable.
     id: String,
-}
-
-/// Closes a connection that has not answered, so that one that hangs is not used again.
-struct CloseOnDrop<'a>(&'a Slot<Dialer>, Option<u64>);
-
-impl Drop for CloseOnDrop<'_> {
-    fn drop(&mut self) {
-        self.1.map(|generation| self.0.close(generation));
-    }
 }
 
 impl Connections {
@@ -89,9 +81,12 @@ impl Connections {
         Box::pin(async move {
             let slot = &slot;
             let send = |member: Arc<Open<Member>>| async move {
-                let mut unanswered = CloseOnDrop(slot, Some(member.generation));
+                // Close a connection that has not answered, so that one that hangs is not used again.
+                let unanswered = DropGuard::new(member.generation, |generation| {
+                    slot.close(generation);
+                });
                 let value = command.query_async(&mut member.server.connection.clone()).await?;
-                unanswered.1.take();
+                DropGuard::dismiss(unanswered);
                 Ok((member.id.clone(), value))
             };
             // A silent connection is replaced only if it counts as idle by then.

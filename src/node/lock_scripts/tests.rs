@@ -1,5 +1,7 @@
 //! Tests which calls the specification handles. `tests/redis/conformance` compares its replies with those of Redis.
 
+use std::assert_matches;
+
 use super::*;
 use crate::node::reply::Reply;
 use crate::node::state::{IdGenerator, Identity};
@@ -22,10 +24,7 @@ fn voter() -> State {
     let mut state = State::new(Identity { run_id, replid, ids, password: None, durable: false });
     for step in ["", "claim 6", "begin 6", "admit 6 5 9 3 50 checked 0", "raise 6 7 0", "forget 6"] {
         let argv: Vec<_> = ["upgrade"].into_iter().chain(step.split_whitespace()).collect();
-        assert!(
-            matches!(call_script(&mut state, Script::Join, &[NODE_RECORD], &argv), Some(Ok(_))),
-            "{step}"
-        );
+        assert_matches!(call_script(&mut state, Script::Join, &[NODE_RECORD], &argv), Some(Ok(_)), "{step}");
     }
     state
 }

@@ -1,5 +1,7 @@
 //! Authentication, permission and TLS errors are permanent: they are reported at once, with their cause.
 
+use std::assert_matches;
+
 use redfence::DistributedLock;
 use redfence::lock::LockBuilder;
 use redfence::lock::error::{AcquireError, ConfigError};
@@ -38,7 +40,7 @@ async fn access_errors_are_reported_at_once_with_their_cause(kind: ServiceKind) 
             let server = ZooKeeperEnsemble::requiring_sasl();
             let builder = DistributedLock::builder().zookeeper(server.connect_string());
             let (error, node_error) = permanent_error(builder, kind, "SASL required").await;
-            assert!(matches!(node_error, NodeError::Unsupported(_)), "{error}");
+            assert_matches!(node_error, NodeError::Unsupported(_), "{error}");
             assert!(error.to_string().contains("SASL"), "{error}");
         }
     }
@@ -57,7 +59,7 @@ async fn check_etcd_users() {
 
     let (error, node_error) =
         permanent_error(as_user("root:secret@"), Etcd, "a user where none is known").await;
-    assert!(matches!(node_error, NodeError::Unsupported(_)), "{error}");
+    assert_matches!(node_error, NodeError::Unsupported(_), "{error}");
 
     let mut admin = etcd_client::Client::connect([&url], None).await.expect("a client");
     admin.user_add("root", "right", None).await.expect("a user");
@@ -66,12 +68,12 @@ async fn check_etcd_users() {
     admin.auth_enable().await.expect("on");
     for user in ["root:wrong@", "nobody:right@", ""] {
         let (error, node_error) = permanent_error(as_user(user), Etcd, &format!("{user:?}")).await;
-        assert!(matches!(node_error, NodeError::Authentication(_)), "{user:?}: {error}");
+        assert_matches!(node_error, NodeError::Authentication(_), "{user:?}: {error}");
         let text = error.to_string();
         assert!(text.contains(&host) && !text.contains("wrong") && !text.contains("right"), "{text}");
     }
     let (error, node_error) = permanent_error(as_user("guest:right@"), Etcd, "no permission").await;
-    assert!(matches!(node_error, NodeError::Denied(_)), "{error}");
+    assert_matches!(node_error, NodeError::Denied(_), "{error}");
     let locks = as_user("root:right@").build().expect("a lock");
     release(acquire(&locks).await).await;
     let encoded = as_user("r%6Fot:%72ight@").build().expect("a lock");
@@ -102,7 +104,7 @@ async fn check_read_only_znode() {
     client.create("/redfence", b"", &read_only).await.expect("a znode");
     let builder = DistributedLock::builder().zookeeper(ensemble.connect_string());
     let (error, node_error) = permanent_error(builder, ZooKeeper, "no permission").await;
-    assert!(matches!(node_error, NodeError::Denied(_)), "{error}");
+    assert_matches!(node_error, NodeError::Denied(_), "{error}");
     assert!(error.to_string().contains("/redfence/invoices"), "which znode: {error}");
 }
 
@@ -114,7 +116,7 @@ async fn requested_tls_is_used_or_refused_but_never_skipped(kind: ServiceKind) {
             assert!(error.to_string().contains("TLS"), "{connect:?}: {error}");
         }
         let result = DistributedLock::builder().zookeeper("a").tls_authority("x").build().map(drop);
-        assert!(matches!(result, Err(ConfigError::Unsupported { .. })), "{result:?}");
+        assert_matches!(result, Err(ConfigError::Unsupported { .. }));
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
@@ -139,7 +141,7 @@ async fn requested_tls_is_used_or_refused_but_never_skipped(kind: ServiceKind) {
     ];
     for (case, builder) in wrong {
         let (error, node_error) = permanent_error(builder, kind, case).await;
-        assert!(matches!(node_error, NodeError::Tls(_)), "{case}: {error}");
+        assert_matches!(node_error, NodeError::Tls(_), "{case}: {error}");
     }
     // A server that closes the connection may be down, so the client retries. It never drops TLS to do so.
     let plain = EtcdCluster::start(1);
@@ -153,5 +155,5 @@ async fn requested_tls_is_used_or_refused_but_never_skipped(kind: ServiceKind) {
         assert!(text.contains(&url) && !text.contains("timed out after"), "{text}");
     }
     let garbage = builder_for(url()).tls_authority("no certificate").build().map(drop);
-    assert!(matches!(garbage, Err(ConfigError::BadEndpoint { .. })), "{garbage:?}");
+    assert_matches!(garbage, Err(ConfigError::BadEndpoint { .. }));
 }

@@ -1,5 +1,6 @@
 //! Invalid settings are rejected before any request is sent.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::DistributedLock;
@@ -20,7 +21,7 @@ async fn one_lock_has_one_back_end() {
     assert_eq!(build_error(builder()), ConfigError::NoNodes);
     let nodes = ["redis://a:1", "redis://b:1", "redis://c:1"];
     let both = build_error(builder().nodes(nodes).etcd(["http://a:1"]));
-    assert!(matches!(both, ConfigError::SeveralBackends { .. }), "{both}");
+    assert_matches!(both, ConfigError::SeveralBackends { .. });
     let both = build_error(builder().etcd(["http://a:1"]).zookeeper("a:1"));
     assert_eq!(both.to_string(), "one lock has one back end, but etcd and ZooKeeper are given");
     let redlock = builder().nodes(nodes).build().expect("a lock");
@@ -75,11 +76,11 @@ async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
     };
     for address in bad_addresses {
         let error = build_error(builder_for(address));
-        assert!(matches!(error, ConfigError::BadEndpoint { .. }), "{address:?}: {error}");
+        assert_matches!(error, ConfigError::BadEndpoint { .. }, "{address:?}: {error}");
     }
-    assert!(matches!(build_error(valid().mode(Mode::Classic)), ConfigError::Unsupported { .. }));
+    assert_matches!(build_error(valid().mode(Mode::Classic)), ConfigError::Unsupported { .. });
     for extreme in [Duration::ZERO, Duration::from_nanos(1), Duration::MAX] {
-        assert!(matches!(build_error(valid().ttl(extreme)), ConfigError::Ttl(_)), "{extreme:?}");
+        assert_matches!(build_error(valid().ttl(extreme)), ConfigError::Ttl(_), "{extreme:?}");
         let out_of_range = [
             valid().node_timeout(extreme),
             valid().backoff(extreme, ms(10)),
@@ -88,14 +89,14 @@ async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
             valid().extend_interval(extreme),
         ];
         for builder in out_of_range {
-            assert!(matches!(build_error(builder), ConfigError::OutOfRange { .. }), "{extreme:?}");
+            assert_matches!(build_error(builder), ConfigError::OutOfRange { .. }, "{extreme:?}");
         }
     }
     if kind == Etcd {
         let error = build_error(builder_for("http://root:secret@a"));
         assert!(!error.to_string().contains("secret"), "{error}");
         let plain = builder_for("http://a:1").tls_authority("x");
-        assert!(matches!(build_error(plain), ConfigError::BadEndpoint { .. }));
+        assert_matches!(build_error(plain), ConfigError::BadEndpoint { .. });
     }
 
     let locks = valid().build().expect("a lock");
@@ -103,8 +104,8 @@ async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
     assert_eq!(empty, AcquireError::Config(ConfigError::EmptyResource));
     let zero = locks.lock(NAME).ttl(Duration::ZERO).try_acquire().await.expect_err("a mistake");
     assert_eq!(zero, AcquireError::Config(ConfigError::Ttl(Duration::ZERO)));
-    assert!(matches!(locks.admin().init(FirstStart::default()).await, Err(ConfigError::Unsupported { .. })));
-    assert!(matches!(locks.admin().join(|_| {}).await, Err(ConfigError::Unsupported { .. })));
+    assert_matches!(locks.admin().init(FirstStart::default()).await, Err(ConfigError::Unsupported { .. }));
+    assert_matches!(locks.admin().join(|_| {}).await, Err(ConfigError::Unsupported { .. }));
     assert_eq!((locks.quorum().nodes(), locks.addresses().len()), (1, 1));
     let capabilities = locks.capabilities();
     assert!(capabilities.fair && capabilities.native_token && capabilities.fixed_ttl);

@@ -1,5 +1,7 @@
 //! Connections that fail during a request, and services that are down.
 
+use std::assert_matches;
+
 use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
@@ -98,7 +100,7 @@ async fn b90_an_acquisition_cut_off_half_way_leaves_nothing(kind: ServiceKind) {
         proxied.proxy.drop_replies();
         let acquired = partitioned.try_acquire(NAME).await;
         let error = acquired.expect_err("no reply");
-        assert!(matches!(error, AcquireError::NoQuorum { .. } | AcquireError::PlaceLost { .. }), "{error}");
+        assert_matches!(error, AcquireError::NoQuorum { .. } | AcquireError::PlaceLost { .. });
         proxied.proxy.pass();
         if round % 2 == 0 {
             let stopwatch = Stopwatch::start();
@@ -141,11 +143,11 @@ async fn an_unreachable_service_is_not_reported_as_contention(kind: ServiceKind)
     let stopwatch = Stopwatch::start();
     let error = within_deadline(locks.try_acquire(NAME)).await.expect_err("nobody is there");
     print_measurement("all killed", kind, "told after", stopwatch.elapsed());
-    assert!(matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. });
     assert!(error.is_retryable());
     let (wait, stopwatch) = (ms(1_000), Stopwatch::start());
     let error = within_deadline(locks.acquire_timeout(NAME, wait)).await.expect_err("nobody is there");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     assert!(wait <= stopwatch.elapsed(), "{:?}", stopwatch.elapsed());
 }
 

@@ -1,6 +1,8 @@
 //! ZooKeeper's cases beyond `tests/backends/connections`: the client picks a member at random, and a held lock stays
 //! on its session when new calls move to another session.
 
+use std::assert_matches;
+
 use redfence::lock::error::AcquireError;
 use redfence::lock::{LockState, Overview};
 use redfence::{DistributedLock, LockGuard};
@@ -51,7 +53,7 @@ async fn the_first_call_on_a_dead_connection_succeeds(kind: ServiceKind) {
         release(fault.inject_before(proxy, locks.try_acquire("free")).await.expect("free")).await;
         assert_eq!(fault.inject_before(proxy, state()).await, LockState::Held, "{fault:?}");
         let refused = fault.inject_before(proxy, locks.try_acquire(NAME)).await;
-        assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{fault:?}: {refused:?}");
+        assert_matches!(refused, Err(AcquireError::Contended { .. }), "{fault:?}: {refused:?}");
     }
     assert!(guard.is_held());
     assert_eq!(proxied.service.entries("free").await, []);

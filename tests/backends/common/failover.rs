@@ -1,6 +1,6 @@
 //! Holders and waiters while a cluster loses its leader or is partitioned.
 
-use std::convert::Infallible;
+use std::assert_matches;
 
 use redfence::lock::LostReason;
 use redfence::lock::error::ExtendError;
@@ -34,7 +34,7 @@ async fn a_holder_and_its_waiters_outlive_the_leader(kind: ServiceKind) {
     let stopwatch = Stopwatch::start();
     eventually(SHORT_DEADLINE * 2, || service.leader() != leader).await;
     while let Err(error) = guard.extend(TTL).await {
-        assert!(matches!(error, ExtendError::NoQuorum { .. }), "{error}");
+        assert_matches!(error, ExtendError::NoQuorum { .. });
         tokio::time::sleep(ms(50)).await;
     }
     print_measurement("leader killed", kind, "extended after", stopwatch.elapsed());
@@ -68,7 +68,7 @@ async fn a_fenced_counter_outlives_the_leader(kind: ServiceKind) {
             for _ in 0..UPDATES_PER_WORKER {
                 let add = |value| async move {
                     tokio::task::yield_now().await;
-                    Ok::<_, Infallible>((decode_counter(value) + 1).to_be_bytes().to_vec())
+                    Ok::<_, !>((decode_counter(value) + 1).to_be_bytes().to_vec())
                 };
                 let updated = memory.update(NAME, Strategy::Locked, add).await.expect("an update");
                 // The store's version check would hide a second holder.

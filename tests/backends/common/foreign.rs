@@ -1,5 +1,7 @@
 //! Keys and znodes that other programs create or delete under the lock's path.
 
+use std::assert_matches;
+
 use etcd_client::{DeleteOptions, PutOptions, Txn, TxnOp};
 use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::{LockState, LostReason, Overview};
@@ -58,7 +60,7 @@ async fn an_entry_that_never_expires_is_named_in_the_error(kind: ServiceKind) {
         |error: AcquireError| assert!(!error.is_retryable() && error.to_string().contains(&path), "{error}");
     // While the lock is held, a single attempt sees only contention. A waiter would be stuck behind the
     // foreign entry forever, so it gets the permanent error.
-    assert!(matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
+    assert_matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. }));
     assert_names_entry(locks.acquire_timeout(NAME, SHORT_DEADLINE).await.map(drop).expect_err("blocked"));
     release(guard).await;
     assert!(locks.drain(SHORT_DEADLINE).await);
@@ -81,7 +83,7 @@ async fn another_clients_entry_is_waited_for(kind: ServiceKind) {
     let (entry, path) = ForeignEntry::create(&service, true).await;
     let overview = Overview::of(&locks.inspect(NAME).await.expect("a name"), locks.quorum());
     assert_eq!((overview.state, overview.holder.as_ref()), (LockState::Held, Some(&path)));
-    assert!(matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
+    assert_matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. }));
     let delete = async {
         service.wait_for_entries(NAME, 2).await;
         entry.delete(&path).await;

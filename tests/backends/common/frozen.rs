@@ -1,5 +1,6 @@
 //! Frozen servers, waiters and holders. A client must not trust a lease that expired during the freeze.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -140,7 +141,7 @@ async fn a_wait_at_frozen_servers_ends_in_time(kind: ServiceKind) {
     for (outcome, elapsed) in within_deadline(waiting.join_all()).await {
         let error = outcome.expect_err("nobody answers");
         assert!(wait <= elapsed, "{elapsed:?}");
-        assert!(matches!(error, AcquireError::NoQuorum { .. }), "nobody said that it is held: {error}");
+        assert_matches!(error, AcquireError::NoQuorum { .. }, "nobody said that it is held: {error}");
         assert!(error.to_string().contains(&service.addresses()[0]), "who was silent: {error}");
     }
 }

@@ -1,5 +1,7 @@
 //! The validity of a lease, its extension, and the ways in which it ends.
 
+use std::assert_matches;
+
 use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
@@ -50,7 +52,7 @@ async fn an_extension_keeps_the_token_and_never_shortens(kind: ServiceKind) {
         assert_eq!(token(&guard), first_token);
     }
     let longer = guard.extend(ttl * 3).await;
-    assert!(matches!(longer, Err(ExtendError::Config(ConfigError::TtlFixed { .. }))), "{longer:?}");
+    assert_matches!(longer, Err(ExtendError::Config(ConfigError::TtlFixed { .. })));
     assert!(guard.is_held());
     assert_eq!(service.entries(NAME).await.len(), 1);
     release(guard).await;
@@ -107,7 +109,7 @@ async fn without_extension_the_lock_ends_with_its_ttl(kind: ServiceKind) {
     release(next).await;
     // At the end of the TTL, both the service and the holder remove the entry. Either may be first.
     let outcome = guard.release().await.outcome;
-    assert!(matches!(outcome, ReleaseOutcome::NotHeld | ReleaseOutcome::Released), "{outcome}");
+    assert_matches!(outcome, ReleaseOutcome::NotHeld | ReleaseOutcome::Released);
 }
 
 #[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
@@ -117,7 +119,7 @@ async fn a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl(kind: ServiceKi
     let lasting = locks.acquire_timeout("lasting", SHORT_DEADLINE).await.expect("free").keep();
     assert!(locks.drain(SHORT_DEADLINE).await, "nothing is left to do");
     assert!(lasting.is_held());
-    assert!(matches!(other.try_acquire("lasting").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(other.try_acquire("lasting").await, Err(AcquireError::Contended { .. }));
 
     let (ttl, stopwatch) = (SHORT_TTL, Stopwatch::start());
     let lease = locks.lock(NAME).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free").keep();

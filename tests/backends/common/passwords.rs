@@ -1,5 +1,6 @@
 //! An etcd password that looks percent-encoded. 0.2.0 did not decode the credentials in a URL.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
@@ -29,7 +30,7 @@ async fn a_password_outside_the_url_is_not_decoded(_: ServiceKind) {
         .acquire_timeout(NAME, SHORT_DEADLINE)
         .await
         .map(drop);
-    assert!(matches!(decoded, Err(AcquireError::Unusable { .. })), "{decoded:?}");
+    assert_matches!(decoded, Err(AcquireError::Unusable { .. }));
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, "p%41ss\n").expect("written");
     for builder in [

@@ -1,5 +1,7 @@
 //! Several locks at once and the read-write lock, on the back ends with a queue.
 
+use std::assert_matches;
+
 use redfence::lock::error::AcquireError;
 
 use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
@@ -12,7 +14,7 @@ async fn a_writer_waits_for_readers_and_holds_back_later_ones(kind: ServiceKind)
     let (readers, writers) = (service.locks(), service.locks());
     let read = || readers.read(NAME).timeout(SHORT_DEADLINE);
     let early = [read().await.expect("free"), read().await.expect("shared")];
-    assert!(matches!(writers.write(NAME).try_acquire().await, Err(AcquireError::Contended { .. })));
+    assert_matches!(writers.write(NAME).try_acquire().await, Err(AcquireError::Contended { .. }));
     let writing = tokio::spawn(writers.write(NAME).timeout(SHORT_DEADLINE).acquire());
     service.wait_for_entries(&early[0].resource().replace('/', "%2F"), 2).await;
     let reading = tokio::spawn(read().acquire());
@@ -33,7 +35,7 @@ async fn several_locks_are_all_or_none(kind: ServiceKind) {
     let locks = service.locks();
     let last = locks.acquire_timeout("b", SHORT_DEADLINE).await.expect("free");
     let error = locks.lock_all(["b", "a"]).try_acquire().await.expect_err("held");
-    assert!(matches!(&error, AcquireError::Contended { resource, .. } if resource == "b"), "{error}");
+    assert_matches!(&error, AcquireError::Contended { resource, .. } if resource == "b");
     service.wait_for_entries("a", 0).await;
     let waiting = tokio::spawn(service.locks().lock_all(["b", "a", "b"]).timeout(SHORT_DEADLINE).acquire());
     service.wait_for_entries("b", 2).await;

@@ -1,5 +1,7 @@
 //! Waiters are served in order, respect their timeouts, and leave no entry behind.
 
+use std::assert_matches;
+
 use redfence::DistributedLock;
 use redfence::lock::ReleaseOutcome;
 use redfence::lock::clock::{Clock, SystemClock};
@@ -157,7 +159,7 @@ async fn a_wait_ends_in_time_and_leaves_the_queue(kind: ServiceKind) {
         AcquireError::NoQuorum { .. } => refusal(SHORT_DEADLINE / 2).await,
         error => error,
     };
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    assert_matches!(error, AcquireError::Contended { .. });
     assert!(waiter.drain(SHORT_DEADLINE).await);
     assert_eq!(service.entries(NAME).await.len(), 1);
     release(guard).await;
@@ -192,10 +194,10 @@ async fn a_single_attempt_fails_at_once_and_leaves_no_entry(kind: ServiceKind) {
     let guard = acquire(&holder).await;
     for _ in 0..3 {
         let error = other.try_acquire(NAME).await.expect_err("it is held");
-        assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+        assert_matches!(error, AcquireError::Contended { .. });
         let once =
             other.lock(NAME).timeout(SHORT_DEADLINE).max_attempts(1).acquire().await.expect_err("it is held");
-        assert!(matches!(once, AcquireError::Contended { .. }), "{once}");
+        assert_matches!(once, AcquireError::Contended { .. });
     }
     assert_eq!(service.entries(NAME).await.len(), 1);
     release(guard).await;
@@ -220,7 +222,7 @@ async fn b84_a_waiter_whose_entry_is_removed_queues_again_at_once(kind: ServiceK
         // Each entry counts as one attempt.
         service.remove(&service.entries(NAME).await[1]).await;
         let error = within_deadline(waiting).await.expect("no panic").expect_err("it was never first");
-        assert!(matches!(error, AcquireError::PlaceLost { .. }), "{error}");
+        assert_matches!(error, AcquireError::PlaceLost { .. });
         assert!(error.is_retryable());
     })
     .await;
@@ -311,7 +313,7 @@ async fn an_owner_value_identifies_extends_and_releases_a_lease(kind: ServiceKin
         Etcd | Postgres | PgBouncer => {
             assert_eq!(extended.expect("possible").count(|reply| *reply == NodeAnswer::Extended), 1);
             let longer = other.extend_owner(NAME, guard.owner(), TTL * 2).await;
-            assert!(matches!(longer, Err(ConfigError::TtlFixed { .. })), "{longer:?}");
+            assert_matches!(longer, Err(ConfigError::TtlFixed { .. }));
         }
         ZooKeeper => assert!(extended.is_err(), "{extended:?}"),
     }

@@ -1,5 +1,7 @@
 //! The semaphore on the back ends with a queue.
 
+use std::assert_matches;
+
 use redfence::lock::error::AcquireError;
 use redfence_proto::primitives::semaphore::{permit_name, queue_name};
 
@@ -14,8 +16,8 @@ async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: ServiceKi
     let kept = request(2).acquire().await.expect("a permit");
     let guard = request(2).acquire().await.expect("a permit");
     assert_eq!([kept.permit(), guard.permit()], [Some(0), Some(1)]);
-    assert!(matches!(request(2).try_acquire().await, Err(AcquireError::Contended { .. })));
-    assert!(matches!(request(3).acquire().await, Err(AcquireError::PermitsMismatch { theirs: 2, .. })));
+    assert_matches!(request(2).try_acquire().await, Err(AcquireError::Contended { .. }));
+    assert_matches!(request(3).acquire().await, Err(AcquireError::PermitsMismatch { theirs: 2, .. }));
     let encoded = |name: String| name.replace('/', "%2F");
     let mut waiters = Vec::new();
     for entries in 1..=3 {

@@ -1,5 +1,6 @@
 //! A common interface to lock clients and stores, so that each case runs on both.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ impl Client {
             Self::Store(store) => {
                 let written =
                     store.write(name, Change::set(b"v")).await.map_err(|error| error.with_causes())?;
-                assert!(matches!(written, Written::Applied { version: 1 }), "{written:?}");
+                assert_matches!(written, Written::Applied { version: 1 });
                 Ok(None)
             }
         }

@@ -1,5 +1,6 @@
 //! Creating the schema, privileges, passwords and TLS.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use redfence::credentials::Credentials;
@@ -15,7 +16,7 @@ use crate::postgres::support::{
 /// The permanent error that an acquisition reports without waiting.
 async fn permanent_error(locks: &DistributedLock) -> NodeError {
     let error = locks.acquire_timeout(NAME, DEADLINE).await.expect_err("refused");
-    assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unusable { .. });
     match error.report().and_then(|report| report.iter().next()).map(|node| &node.answer) {
         Some(NodeAnswer::Failed(error)) => error.clone(),
         _ => panic!("no cause: {error}"),
@@ -71,7 +72,7 @@ async fn a_newer_schema_is_refused() {
     server.sql("UPDATE redfence_lock.version SET version = 2; DROP FUNCTION redfence_lock.enter");
     for locks in [running, locks(&url(server.addr()))] {
         let error = permanent_error(&locks).await;
-        assert!(matches!(&error, NodeError::NewerFormat(text) if text.contains("version 2")), "{error}");
+        assert_matches!(&error, NodeError::NewerFormat(text) if text.contains("version 2"));
     }
 }
 
@@ -82,11 +83,11 @@ async fn the_documented_privileges_suffice() {
     let url = |role| format!("postgres://{role}@{}/postgres", server.addr());
     let (app, other) = (locks(&url("app")), locks(&url("other")));
     let error = permanent_error(&app).await;
-    assert!(matches!(&error, NodeError::Denied(text) if text.contains("CREATE on the database")), "{error}");
+    assert_matches!(&error, NodeError::Denied(text) if text.contains("CREATE on the database"));
     server.sql("CREATE SCHEMA redfence_lock AUTHORIZATION app");
     release(acquire(&app).await).await;
 
-    assert!(matches!(permanent_error(&other).await, NodeError::Denied(_)));
+    assert_matches!(permanent_error(&other).await, NodeError::Denied(_));
     let page = include_str!("../../../docs/operations/postgres.md");
     server.sql(&page.lines().filter(|line| line.starts_with("GRANT ")).collect::<String>());
     let guard = acquire(&other).await;
@@ -104,7 +105,7 @@ async fn passwords_are_checked_and_never_shown() {
     let url = format!("postgresql://{LOCKED_USER}:hunter2@{}/postgres", server.addr());
     let wrong = locks(&url);
     let error = permanent_error(&wrong).await;
-    assert!(matches!(error, NodeError::Authentication(_)), "{error}");
+    assert_matches!(error, NodeError::Authentication(_));
     let printed = format!("{error} {wrong:?} {:?} {:?}", wrong.addresses(), builder(&url));
     assert!(!printed.contains("hunter2"), "{printed}");
     let provided = builder(&url).credentials(Arc::new(Credentials::new("right"))).build().expect("a lock");
@@ -124,7 +125,7 @@ async fn tls_follows_the_url() {
     assert_eq!(server.sql(encrypted), "t");
     // On a system without trusted CAs, building the client already fails.
     match builder(&format!("{url}?sslmode=require")).build() {
-        Ok(locks) => assert!(matches!(permanent_error(&locks).await, NodeError::Tls(_))),
+        Ok(locks) => assert_matches!(permanent_error(&locks).await, NodeError::Tls(_)),
         Err(error) => assert!(error.to_string().contains("no trusted CA"), "{error}"),
     }
     let explicit_ca =

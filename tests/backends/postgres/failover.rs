@@ -1,5 +1,6 @@
 //! Restarts and promotions.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ async fn increment(store: &PostgresStore, guard: &LockGuard) {
     let next = (count + 1).to_string();
     let change = Change { fence: Some(&fence), ..Change::set(next.as_bytes()) };
     let written = retry(|| store.write(NAME, change)).await;
-    assert!(matches!(written, Written::Applied { .. }), "{written:?}");
+    assert_matches!(written, Written::Applied { .. });
 }
 
 /// Counts with locks and store at `url`, and injects the fault after a third of the increments.

@@ -1,5 +1,7 @@
 //! Transactions that overlap. Most cases call the schema's functions and delay the commit.
 
+use std::assert_matches;
+
 use redfence::AcquireError;
 
 use crate::postgres::database::{
@@ -101,7 +103,7 @@ async fn an_entry_that_arrives_after_its_withdrawal_is_refused() {
         proxy.reset();
     };
     let error = tokio::join!(partitioned.try_acquire(NAME), cut).0.expect_err("no reply");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     admin.wait_for_row(COUNT_BLOCKED, "2").await;
     slow.run("ROLLBACK").await;
     assert!(partitioned.drain(DEADLINE).await);

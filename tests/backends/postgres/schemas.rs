@@ -1,5 +1,7 @@
 //! Several stores in one database, also behind a pooler.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, PostgresStore, Read, Store, StoreError, conformance};
 
 use crate::postgres::database::{NAME, acquire, locks, release, url};
@@ -7,7 +9,7 @@ use crate::postgres::support::{DEADLINE, PgBouncer, PostgresServer, live, requir
 
 async fn open_error(url: &str) -> String {
     let error = PostgresStore::open_within(url, DEADLINE).await.expect_err(url);
-    assert!(matches!(error, StoreError::Refused { .. } | StoreError::Denied { .. }), "{error:?}");
+    assert_matches!(error, StoreError::Refused { .. } | StoreError::Denied { .. });
     error.with_causes()
 }
 

@@ -1,6 +1,6 @@
 //! Each test runs one scenario, and checks the series that it produces.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::time::Duration;
 
 use metrics::set_default_local_recorder;
@@ -46,7 +46,7 @@ async fn contended_cancelled_and_waiting_acquisitions() {
     let _recorder_guard = set_default_local_recorder(recorder);
     let (locks, rival) = (locks(&cluster), locks(&cluster));
     let guard = locks.try_acquire("a").await.unwrap();
-    assert!(matches!(rival.try_acquire("a").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(rival.try_acquire("a").await, Err(AcquireError::Contended { .. }));
     // Dropping the future counts as a cancellation.
     assert!(tokio::time::timeout(SHORT_TTL, rival.acquire("a")).await.is_err());
     let waiter = tokio::spawn({
@@ -126,7 +126,7 @@ async fn a_lock_that_is_lost_and_a_store_that_rejects_its_token() {
     store.read("document", Some(&fence(next.token().unwrap()))).await.unwrap();
     let change = Change::set(b"from the past");
     let written = store.write("document", change.under(&fence(stale.token().unwrap()))).await.unwrap();
-    assert!(matches!(written, Written::Fenced { .. }), "{written:?}");
+    assert_matches!(written, Written::Fenced { .. });
     drop((stale, next));
     recorded.wait_for_value("hold_duration_seconds{backend=\"redlock\",end=\"released\"}", 1.0).await;
     assert!(locks.drain(SHORT_DEADLINE).await);
@@ -200,7 +200,7 @@ async fn too_few_nodes() {
     cluster.take_away(0).await;
     cluster.take_away(1).await;
     let error = locks(&cluster).try_acquire("a").await.unwrap_err();
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     recorded.wait_for_value("node_votes{node=\"2\"}", 1.0).await;
     recorded.assert(
         r#"acquire_duration_seconds{backend="redlock",outcome="no_quorum"} 1
@@ -242,11 +242,11 @@ async fn an_update_that_conflicts_with_another_write() {
             if first {
                 store.write("document", Change::set(b"theirs")).await.unwrap();
             }
-            Ok::<_, Infallible>(b"mine".to_vec())
+            Ok::<_, !>(b"mine".to_vec())
         }
     });
     assert_eq!(updated.await.unwrap().conflicts, 1);
-    let failed = memory.update("document", Strategy::Locked, |_| async { Ok::<_, Infallible>(Vec::new()) });
+    let failed = memory.update("document", Strategy::Locked, |_| async { Ok::<_, !>(Vec::new()) });
     failed.await.unwrap_err();
     recorded.assert(
         r#"updates_total{store="in-process",strategy="optimistic",outcome="updated"} 1
@@ -266,7 +266,7 @@ async fn duplicate_tasks_and_cache_fills() {
     // Both calls miss the cache. The second to get the lock finds the value that the first has stored.
     let fill = || async {
         tokio::task::yield_now().await;
-        Ok::<_, Infallible>(b"dear".to_vec())
+        Ok::<_, !>(b"dear".to_vec())
     };
     let (one, other) =
         tokio::join!(get_or_fill(&memory, "answer", fill), get_or_fill(&memory, "answer", fill));

@@ -51,7 +51,7 @@ fn no_document_names_a_metric_that_does_not_exist() {
         for word in words.filter(|word| {
             word.starts_with("redfence_") && suffixes.iter().any(|suffix| word.ends_with(suffix))
         }) {
-            let name = word.strip_suffix("_bucket").unwrap_or(word);
+            let name = word.trim_suffix("_bucket");
             let is_of_server = SERVER_COUNTERS.contains(&format!("\"{name}\""));
             assert!(
                 is_of_server || ALL.iter().any(|metric| metric.name == name),

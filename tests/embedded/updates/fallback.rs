@@ -1,5 +1,6 @@
 //! A starved update of several keys falls back on their locks, and no failure of those locks fails it.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -119,7 +120,7 @@ async fn the_callers_lock_is_skipped_and_still_fences_the_write() {
         }
     };
     let refused = add_one(&memory, Some(&fence), 2, step).await;
-    assert!(matches!(refused, Err(UpdateError::Fenced { .. })), "{refused:?}");
+    assert_matches!(refused, Err(UpdateError::Fenced { .. }));
     assert!(!is_locked(&other, "a").await);
     assert_eq!(lines.of(WARNING), 0);
 }

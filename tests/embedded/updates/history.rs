@@ -1,5 +1,6 @@
 //! The history of a key: its limits, its expiry and its stored form.
 
+use std::assert_matches;
 use std::time::SystemTime;
 
 use redfence::memory::recipes::{Erased, History, HistoryError, Passage, PendingRecord};
@@ -63,7 +64,7 @@ async fn a_record_ends_after_its_period_or_with_the_expiry_that_its_value_had() 
 async fn a_refused_write_records_nothing() {
     let (_, history) = history();
     history.write(b"old", 0).await.unwrap();
-    assert!(matches!(history.write(b"new", 5).await, Err(HistoryError::Conflict { version: 1 })));
+    assert_matches!(history.write(b"new", 5).await, Err(HistoryError::Conflict { version: 1 }));
     assert_eq!(history.records().await.unwrap(), []);
 }
 

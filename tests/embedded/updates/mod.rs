@@ -8,7 +8,7 @@ mod several_keys;
 mod typed;
 mod values;
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -53,7 +53,7 @@ fn parse_count(value: Option<Vec<u8>>) -> u64 {
 }
 
 #[expect(clippy::disallowed_methods, reason = "writers of different lengths; the test holds for all")]
-async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
+async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, !> {
     for _ in 0..fastrand::u8(1..8) {
         tokio::task::yield_now().await;
     }
@@ -185,7 +185,7 @@ async fn another_lock_back_end_is_refused_until_change_backend() {
     let (old, new) = (named("old"), named("new"));
     old.update(KEY, Strategy::Locked, plus_one).await.expect("the first token says whose tokens count");
     let error = new.update(KEY, Strategy::Locked, plus_one).await.unwrap_err();
-    assert!(matches!(error, UpdateError::Store(StoreError::OtherBackend { .. })), "{error:?}");
+    assert_matches!(error, UpdateError::Store(StoreError::OtherBackend { .. }));
     let (from, to) = (BackendId::new("old"), BackendId::new("new"));
     assert!(
         store.change_backend(&to, &BackendId::new("third")).await.is_err(),
@@ -194,7 +194,7 @@ async fn another_lock_back_end_is_refused_until_change_backend() {
     store.change_backend(&from, &to).await.expect("moved");
     store.change_backend(&from, &to).await.expect("twice is harmless");
     let error = old.update(KEY, Strategy::Locked, plus_one).await.unwrap_err();
-    assert!(matches!(error, UpdateError::Store(StoreError::OtherBackend { .. })), "{error:?}");
+    assert_matches!(error, UpdateError::Store(StoreError::OtherBackend { .. }));
     new.update(KEY, Strategy::Locked, plus_one).await.expect("the new one's tokens count");
     // Optimistic writers notice nothing.
     old.update(KEY, Strategy::Optimistic, plus_one).await.expect("no token");
@@ -213,7 +213,7 @@ async fn concurrent_cache_misses_fill_once() {
             get_or_fill(&memory, KEY, || async {
                 let number = fills.fetch_add(1, Ordering::Relaxed);
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                Ok::<_, Infallible>(format!("answer {number}").into_bytes())
+                Ok::<_, !>(format!("answer {number}").into_bytes())
             })
             .await
             .expect("filled")
@@ -228,8 +228,8 @@ async fn a_fill_that_fails_leaves_nothing_and_the_next_one_fills() {
     let cluster = cluster().await;
     let memory = SharedMemory::new(InProcessStore::default()).with_locks(locks(&cluster));
     let failed = get_or_fill(&memory, KEY, || async { Err::<Vec<u8>, _>("no model") }).await;
-    assert!(matches!(failed, Err(UpdateError::Work("no model"))));
-    let filled = get_or_fill(&memory, KEY, || async { Ok::<_, Infallible>(b"answer".to_vec()) }).await;
+    assert_matches!(failed, Err(UpdateError::Work("no model")));
+    let filled = get_or_fill(&memory, KEY, || async { Ok::<_, !>(b"answer".to_vec()) }).await;
     assert_eq!(filled.expect("filled"), b"answer");
 }
 
@@ -267,7 +267,7 @@ async fn a_locked_update_that_keeps_the_value_writes_nothing() {
     let cluster = cluster().await;
     let (locks, memory) = (locks(&cluster), SharedMemory::new(InProcessStore::default()));
     let memory = memory.with_locks(locks.clone());
-    let kept = memory.update(KEY, Strategy::Locked, |_| async { Ok::<_, Infallible>(Edit::Keep) }).await;
+    let kept = memory.update(KEY, Strategy::Locked, |_| async { Ok::<_, !>(Edit::Keep) }).await;
     assert_eq!(kept.expect("looked").version, 0);
     locks.acquire_timeout(KEY, RELEASE_TIMEOUT).await.expect("given back").release().await;
 }
@@ -281,7 +281,7 @@ async fn rebuild_nodes(cluster: &EmbeddedCluster, floor: u64) -> DistributedLock
     let locks = long_lease_builder(cluster).auto_join(false).build().expect("a lock");
     let first = FirstStart { floor, trust_restarts: false };
     let joined = locks.admin().init(first).await.expect("Redis nodes");
-    assert!(matches!(joined.outcome, JoinOutcome::Started { .. }), "{joined:?}");
+    assert_matches!(joined.outcome, JoinOutcome::Started { .. }, "{joined:?}");
     locks
 }
 
@@ -343,7 +343,7 @@ async fn retries_are_logged_and_warnings_are_limited_to_one_per_second() {
                 plus_one(value).await
             }
         });
-        assert!(matches!(error.await, Err(UpdateError::Conflicts { attempts: 3 })));
+        assert_matches!(error.await, Err(UpdateError::Conflicts { attempts: 3 }));
     };
     let count_lines = |level, text: &str| {
         let all = lines.all().into_iter();

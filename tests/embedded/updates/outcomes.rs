@@ -1,5 +1,6 @@
 //! Updates report the correct outcome despite lost replies, ended leases and repeated calls.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicBool;
 
 use redfence::lock::clock::SystemClock;
@@ -145,7 +146,7 @@ async fn work_that_outlasts_its_lease_without_yielding_is_lost() {
     let (cluster, clock) = (cluster().await, Arc::new(JumpingClock::default()));
     let locks = long_lease_builder(&cluster).clock(clock.clone()).build().unwrap();
     let ended = locks.run(KEY, |_| async { clock.jump.cancel() }).await;
-    assert!(matches!(ended, Err(RunError::Lost { .. })), "{ended:?}");
+    assert_matches!(ended, Err(RunError::Lost { .. }));
 }
 
 #[tokio::test]
@@ -163,7 +164,7 @@ async fn an_idempotency_key_outlasts_the_window_and_belongs_to_one_request() {
     assert_eq!(again.await.unwrap().version, 1);
     let other = Idempotency::new("order 7", "add 2");
     let reused = elsewhere.update_once(KEY, Strategy::Optimistic, other, plus_one).await;
-    assert!(matches!(reused, Err(UpdateError::KeyReused)), "{reused:?}");
+    assert_matches!(reused, Err(UpdateError::KeyReused));
     assert_eq!(parse_count(memory.get(KEY).await.unwrap()), 1);
 }
 
@@ -206,7 +207,7 @@ async fn a_reservation_is_renewed_while_the_work_runs() {
         while store.reservations.load(Ordering::Relaxed) < 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        Ok::<_, Infallible>(Edit::Keep)
+        Ok::<_, !>(Edit::Keep)
     });
     let updated = tokio::time::timeout(DEADLINE, update).await.expect("a renewal");
     assert_eq!(updated.unwrap().fenced, 0);

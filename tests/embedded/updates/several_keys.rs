@@ -1,5 +1,6 @@
 //! An update of several keys writes all of them or none, and only from values that are still current.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -72,7 +73,7 @@ async fn a_later_holder_of_either_key_stops_the_update() {
             move_ten(old).await
         };
         let refused = memory.update_all(KEYS).under(&fence(1)).run_json(&work).await;
-        assert!(matches!(&refused, Err(UpdateError::Fenced { key, .. }) if key == taken), "{refused:?}");
+        assert_matches!(&refused, Err(UpdateError::Fenced { key, .. }) if key == taken);
         assert_eq!(balances(&memory).await, [None, None]);
     }
 }
@@ -88,10 +89,10 @@ async fn a_repetition_is_confirmed_even_after_the_claim_has_ended() {
         claimed.update_all(KEYS).idempotent(Idempotency::new(name, request)).run_json(move_ten).await
     };
     pay("first", "10").await.unwrap();
-    assert!(matches!(pay("first", "20").await, Err(UpdateError::KeyReused)));
+    assert_matches!(pay("first", "20").await, Err(UpdateError::KeyReused));
     queue.complete(&claim).await.unwrap();
     pay("first", "10").await.unwrap();
-    assert!(matches!(pay("second", "10").await, Err(UpdateError::Store(StoreError::StaleClaim { .. }))));
+    assert_matches!(pay("second", "10").await, Err(UpdateError::Store(StoreError::StaleClaim { .. })));
     assert_eq!(balances(&memory).await, [Some(-10), Some(10)]);
 }
 
@@ -101,7 +102,7 @@ async fn a_reservation_of_one_key_holds_back_all() {
     let holder = fence(1);
     let reserving = Fetch::default().under(&holder).reserving(Duration::from_secs(600));
     memory.store().fetch("b", reserving).await.unwrap();
-    assert!(matches!(memory.update_all(KEYS).run_json(move_ten).await, Err(UpdateError::Reserved)));
+    assert_matches!(memory.update_all(KEYS).run_json(move_ten).await, Err(UpdateError::Reserved));
     assert_eq!(balances(&memory).await, [None, None]);
 }
 
@@ -110,12 +111,12 @@ async fn bad_input_and_a_failed_function_write_nothing() {
     let memory = SharedMemory::new(InProcessStore::default());
     for keys in [vec![], vec!["a"]] {
         let refused = memory.update_all(keys).run_json(move_ten).await;
-        assert!(matches!(refused, Err(UpdateError::Store(StoreError::Invalid { .. }))), "{refused:?}");
+        assert_matches!(refused, Err(UpdateError::Store(StoreError::Invalid { .. })));
     }
     let update = memory.update_all(KEYS);
-    assert!(matches!(update.run_json(async |_: Balances| Err("no")).await, Err(UpdateError::Work("no"))));
+    assert_matches!(update.run_json(async |_: Balances| Err("no")).await, Err(UpdateError::Work("no")));
     let not_a_number = async |_| Ok::<_, ()>(BTreeMap::from([("a".into(), 1.0), ("b".into(), f64::NAN)]));
-    assert!(matches!(update.run_json(not_a_number).await, Err(UpdateError::Json { .. })));
+    assert_matches!(update.run_json(not_a_number).await, Err(UpdateError::Json { .. }));
     assert_eq!(balances(&memory).await, [None, None]);
 }
 
@@ -223,7 +224,7 @@ impl Store for WithoutTransactions {}
 async fn a_store_without_transactions_says_so() {
     let memory = SharedMemory::new(WithoutTransactions::default());
     let refused = memory.update_all(KEYS).idempotent(Idempotency::new("once", "")).run_json(move_ten).await;
-    assert!(matches!(refused, Err(UpdateError::Store(StoreError::Unsupported { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(UpdateError::Store(StoreError::Unsupported { .. })));
     assert_eq!(balances(&memory).await, [None, None]);
 }
 

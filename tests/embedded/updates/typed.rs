@@ -1,5 +1,7 @@
 //! Writes of a typed value, and waits.
 
+use std::assert_matches;
+
 use redfence::FencingToken;
 use redfence::memory::recipes::{TaskQueue, TaskState};
 use redfence::memory::{Expiry, Fetch, Put, new_operation};
@@ -19,7 +21,7 @@ async fn a_value_is_set_and_removed_unless_it_cannot_be_read_back() {
     let ratio = memory.json::<f64>(format!("ratios/{}", 7));
     ratio.set(0.5).await.unwrap();
     let refused = ratio.set(f64::NAN).await;
-    assert!(matches!(refused, Err(UpdateError::Json { .. })), "{refused:?}");
+    assert_matches!(refused, Err(UpdateError::Json { .. }));
     assert_eq!(ratio.get().await.unwrap(), Some(0.5));
     ratio.remove().await.unwrap();
     assert_eq!(ratio.get().await.unwrap(), None);
@@ -37,10 +39,7 @@ async fn a_write_under_a_fence_is_refused_after_a_change_since_its_read() {
             fenced = count.clone().under(&fence(1));
         }
         for refused in [fenced.set(1).await, fenced.remove().await] {
-            assert!(
-                matches!(refused, Err(UpdateError::Changed { .. } | UpdateError::Fenced { .. })),
-                "{refused:?}"
-            );
+            assert_matches!(refused, Err(UpdateError::Changed { .. } | UpdateError::Fenced { .. }));
         }
         assert_eq!(count.get().await.unwrap(), Some(5));
     }
@@ -56,7 +55,7 @@ async fn tasks_that_share_a_fence_do_not_overwrite_each_other() {
     first.set(1).await.unwrap();
     first.set(2).await.unwrap();
     let refused = second.set(1).await;
-    assert!(matches!(refused, Err(UpdateError::Changed { .. })), "{refused:?}");
+    assert_matches!(refused, Err(UpdateError::Changed { .. }));
     assert_eq!(second.get().await.unwrap(), Some(2));
     second.set(3).await.unwrap();
 }
@@ -70,7 +69,7 @@ async fn a_write_under_a_fence_keeps_the_expiry_and_is_not_refused_by_it() {
     count.get().await.unwrap();
     count.set(2).await.unwrap();
     let read = store.fetch(KEY, Fetch::default()).await.unwrap();
-    assert!(matches!(&read, Read::Value { value, .. } if value.expires_at.is_some()), "{read:?}");
+    assert_matches!(&read, Read::Value { value, .. } if value.expires_at.is_some());
 
     let brief = Expiry::After(Duration::from_millis(200));
     while count.get().await.unwrap() != Some(3) {

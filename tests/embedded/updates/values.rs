@@ -1,5 +1,6 @@
 //! Reservations, named fences, typed values, embeddings and expiry.
 
+use std::assert_matches;
 use std::error::Error;
 
 use redfence::memory::{Expiry, Fetch, Revision};
@@ -82,9 +83,9 @@ async fn a_typed_update_runs_under_the_lock_that_its_caller_holds() {
         guard.release().await;
     }
     let late = counter.clone().under(&fences[0]).update(|_| 100).await;
-    assert!(matches!(late, Err(UpdateError::Fenced { .. })), "{late:?}");
+    assert_matches!(late, Err(UpdateError::Fenced { .. }));
     let late = counter.clone().under(&fences[0]).get().await;
-    assert!(matches!(late, Err(UpdateError::Fenced { .. })), "{late:?}");
+    assert_matches!(late, Err(UpdateError::Fenced { .. }));
     assert_eq!(counter.get().await.unwrap(), Some(2));
 }
 
@@ -99,9 +100,7 @@ async fn a_typed_update_refuses_to_drop_a_field() {
     let stored = whole.update(|_| serde_json::json!({ "step": 1, "owner": "ada" })).await.unwrap();
     let typed = memory.json::<Plan>(KEY);
     let refused = typed.update(|_| Plan { step: 2 }).await;
-    assert!(
-        matches!(&refused, Err(UpdateError::Json { source, .. }) if source.to_string().contains(".owner"))
-    );
+    assert_matches!(&refused, Err(UpdateError::Json { source, .. }) if source.to_string().contains(".owner"));
     assert_eq!(typed.get().await.unwrap().unwrap().step, 1);
     assert_eq!(whole.get().await.unwrap(), Some(stored));
 }
@@ -112,8 +111,8 @@ async fn a_typed_update_that_fails_leaves_the_value() {
     let price = memory.json::<f64>("price");
     assert_eq!(price.get().await.unwrap(), None);
     price.update(|_| 1.5).await.unwrap();
-    assert!(matches!(price.update(|_| f64::NAN).await, Err(UpdateError::Json { .. })));
-    assert!(matches!(price.try_update(|_| async { Err("no") }).await, Err(UpdateError::Work("no"))));
+    assert_matches!(price.update(|_| f64::NAN).await, Err(UpdateError::Json { .. }));
+    assert_matches!(price.try_update(|_| async { Err("no") }).await, Err(UpdateError::Work("no")));
     let mistyped = memory.json::<String>("price").update(Option::unwrap_or_default).await.unwrap_err();
     assert!(mistyped.to_string().contains("\"price\"") && !mistyped.is_retryable(), "{mistyped}");
     assert_eq!(price.get().await.unwrap(), Some(1.5));
@@ -123,7 +122,7 @@ async fn a_typed_update_that_fails_leaves_the_value() {
 async fn an_update_keeps_embeddings_and_expiry_unless_it_revises_them() {
     let memory = SharedMemory::new(InProcessStore::default());
     let revise = async |revision: Revision| {
-        let work = |_| async { Ok::<_, Infallible>(revision.clone()) };
+        let work = |_| async { Ok::<_, !>(revision.clone()) };
         memory.revise(KEY, Strategy::Optimistic, work).await.unwrap();
     };
     let metadata = async || match memory.store().fetch(KEY, Fetch::default().with_embeddings()).await.unwrap()
@@ -160,7 +159,7 @@ async fn input_after(memory: &SharedMemory, second: impl Future) -> Option<Vec<u
     let mut input = None;
     let last = memory.update(KEY, Strategy::Optimistic, |value| {
         input = value;
-        async { Ok::<_, Infallible>(Edit::Keep) }
+        async { Ok::<_, !>(Edit::Keep) }
     });
     let first = memory.update(KEY, Strategy::Optimistic, plus_one);
     futures_util::future::join3(first, second, last).await.2.expect("in this process");
@@ -171,7 +170,7 @@ async fn input_after(memory: &SharedMemory, second: impl Future) -> Option<Vec<u
 async fn a_value_that_expires_as_it_is_written_is_not_passed_on() {
     let memory = SharedMemory::new(InProcessStore::default());
     let past = Expiry::At(std::time::UNIX_EPOCH + Duration::from_secs(1));
-    let expired = |_| async { Ok::<_, Infallible>(Revision::set("7").expiry(past)) };
+    let expired = |_| async { Ok::<_, !>(Revision::set("7").expiry(past)) };
     assert_eq!(input_after(&memory, memory.revise(KEY, Strategy::Optimistic, expired)).await, None);
 }
 

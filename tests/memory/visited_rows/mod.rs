@@ -5,6 +5,7 @@
 mod postgres;
 mod sqlite;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,21 +96,21 @@ impl Workload {
     async fn read_and_write(&self, key: &str) {
         let store = &*self.store;
         let written = Idempotency::new(key, "request").commit(store, Put::set(key, b"1")).await;
-        assert!(matches!(written, Ok(KeyedWrite::Applied { .. })), "{written:?}");
+        assert_matches!(written, Ok(KeyedWrite::Applied { .. }));
         let embeddings = [vec![0.0, 1.0]];
         let put = Put::set(key, b"2").embeddings(&embeddings).expiry(Expiry::After(HOUR));
         let committed = store.commit(&[put], new_operation()).await;
-        assert!(matches!(committed, Ok(Committed::Applied { .. })), "{committed:?}");
+        assert_matches!(committed, Ok(Committed::Applied { .. }));
         let read = store.fetch(key, Fetch::default().with_embeddings()).await;
-        assert!(matches!(read, Ok(Read::Value { .. })), "{read:?}");
+        assert_matches!(read, Ok(Read::Value { .. }));
         let removed = store.write(key, Change::remove().expecting(2)).await;
-        assert!(matches!(removed, Ok(Written::Applied { .. })), "{removed:?}");
+        assert_matches!(removed, Ok(Written::Applied { .. }));
     }
 
     async fn update_under(&self, holder: &Fence) {
         self.store.fetch("total", Fetch::default().under(holder).reserving(HOUR)).await.expect("a reply");
         let written = self.store.write("total", Change::set(b"1").under(holder)).await;
-        assert!(matches!(written, Ok(Written::Applied { .. })), "{written:?}");
+        assert_matches!(written, Ok(Written::Applied { .. }));
     }
 
     async fn settle(&self, name: &str) {

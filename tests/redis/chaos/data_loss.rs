@@ -3,6 +3,7 @@
 //! Random faults rarely do, because the next acquisition repairs a counter that fell behind. Here two
 //! clients reach two nodes each, and share only the one that loses data between their acquisitions.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -125,7 +126,7 @@ async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
         return;
     }
     let refused = second.try_acquire("lock").await;
-    assert!(matches!(refused, Err(AcquireError::NoQuorum { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AcquireError::NoQuorum { .. }));
     let token = held.token();
     right[0].pass();
     client(nodes.urls()).release_owner("lock", held.owner()).await.expect("a name");

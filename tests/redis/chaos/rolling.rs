@@ -1,6 +1,7 @@
 //! Nodes without persistence restart in turn while two long leases are held. At full length, one restarts
 //! every three seconds until the work is done.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::DistributedLock;
@@ -67,7 +68,7 @@ async fn hold_throughout<Over: Fn() -> bool>(locks: DistributedLock, begin: impl
     let is_over = begin();
     while !is_over() {
         let extended = busy.extend(LONG_TTL).await;
-        assert!(matches!(extended, Ok(_) | Err(ExtendError::NoQuorum { .. })), "{extended:?}");
+        assert_matches!(extended, Ok(_) | Err(ExtendError::NoQuorum { .. }));
         for guard in [&idle, &busy] {
             let rival = locks.try_acquire(guard.resource()).await;
             assert!(guard.is_held() && rival.is_err(), "{guard:?} and {rival:?}");

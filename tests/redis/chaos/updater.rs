@@ -1,7 +1,6 @@
 //! A worker's tasks that count with `SharedMemory::update` in a Redis store, and are cancelled at random.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -54,7 +53,7 @@ pub(crate) async fn work(
                     let mut counts = counts(value);
                     let done = counts.insert(task, number).unwrap_or(0);
                     if in_doubt && done == number {
-                        return Ok::<_, Infallible>(Edit::Keep);
+                        return Ok::<_, !>(Edit::Keep);
                     }
                     assert_eq!(done + 1, number, "task {task} was told a false outcome");
                     run_commands().await;

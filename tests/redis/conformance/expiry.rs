@@ -1,5 +1,7 @@
 //! Compares key expiry in real time, and the format of the append-only log.
 
+use std::assert_matches;
+
 use redfence::node::NodeOptions;
 
 use crate::pair::{Embedded, ServerPair};
@@ -86,7 +88,7 @@ fn redis_reads_the_log_of_the_embedded_node() {
 fn content(wire: &mut Client) -> Vec<RedisReply> {
     for key in ["lock", "number"] {
         let ttl = wire.request(&["PTTL", key]);
-        assert!(matches!(ttl, RedisReply::Int(ttl) if (1..=600_000).contains(&ttl)), "{key} lives {ttl:?}");
+        assert_matches!(ttl, RedisReply::Int(ttl) if (1..=600_000).contains(&ttl), "{key} lives {ttl:?}");
     }
     let reads: [&[&str]; 8] = [
         &["KEYS", "*"],

@@ -1,5 +1,6 @@
 //! Tests what the specification omits: an index of many keys, its sweep, and the leases of release 0.3.0.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use fastrand::Rng;
@@ -47,7 +48,7 @@ impl ComparedServers {
     fn grant(&mut self, name: &str, send_mode: SendMode) {
         let line = format!("2 {name} {NODE_RECORD} {OWNER} {TTL_UNIT} n1 0");
         let (reply, _) = self.call(&Call::Script(Script::Acquire, send_mode, words(&line)));
-        assert!(matches!(reply, RedisReply::Bulk(_)), "{reply:?}");
+        assert_matches!(reply, RedisReply::Bulk(_));
     }
 
     fn index(&mut self) -> Vec<String> {

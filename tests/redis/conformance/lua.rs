@@ -1,5 +1,7 @@
 //! Compares other clients' scripts, and the corner cases of Redis's Lua.
 
+use std::assert_matches;
+
 use crate::pair::ServerPair;
 use crate::support::live;
 use crate::version::require_redis_7_0;
@@ -249,10 +251,8 @@ fn endless_scripts_are_killed() {
         "redis.call('set', 'kept', 1); while true do end",
     ] {
         let reply = node.request(&["EVAL", script, "0"]);
-        assert!(
-            matches!(&reply, RedisReply::Error(text) if text.starts_with("ERR Script killed")),
-            "{script}: {reply:?}"
-        );
+        assert_matches!(&reply, RedisReply::Error(text) if text.starts_with("ERR Script killed"),
+            "{script}: {reply:?}");
     }
     assert_eq!(node.request(&["GET", "kept"]), RedisReply::Bulk(b"1".to_vec()), "what was done stays done");
     for script in [
@@ -261,10 +261,10 @@ fn endless_scripts_are_killed() {
         "local function f() return 1 + f() end; return f()",
     ] {
         let reply = node.request(&["EVAL", script, "0"]);
-        assert!(matches!(&reply, RedisReply::Error(_)), "{script}: {reply:?}");
+        assert_matches!(&reply, RedisReply::Error(_), "{script}: {reply:?}");
     }
     // A table that contains itself is truncated at the depth limit.
     let reply = node.request(&["EVAL", "local t = {}; t[1] = t; return t", "0"]);
-    assert!(matches!(reply, RedisReply::Array(_)), "{reply:?}");
+    assert_matches!(reply, RedisReply::Array(_));
     assert_eq!(node.request(&["EVAL", "return 1", "0"]), RedisReply::Int(1), "and the node goes on");
 }

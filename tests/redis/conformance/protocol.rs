@@ -1,5 +1,7 @@
 //! Compares the wire protocol, authentication and subscriptions.
 
+use std::assert_matches;
+
 use crate::pair::ServerPair;
 use crate::support::live;
 use crate::version::require_redis_7_0;
@@ -150,7 +152,7 @@ fn authentication_replies_agree() {
     }
     let (mut embedded, mut real) = (Client::connect(node.address()), Client::connect(server.addr()));
     for wire in [&mut embedded, &mut real] {
-        assert!(matches!(wire.request(&["HELLO", "2", "AUTH", "default", "secret"]), RedisReply::Array(_)));
+        assert_matches!(wire.request(&["HELLO", "2", "AUTH", "default", "secret"]), RedisReply::Array(_));
         assert_eq!(wire.request(&["PING"]), RedisReply::Status("PONG".to_owned()));
     }
 }

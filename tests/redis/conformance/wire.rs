@@ -1,5 +1,6 @@
 //! A minimal Redis client that preserves the exact type of each reply.
 
+use std::assert_matches;
 use std::fmt;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -129,7 +130,7 @@ impl Client {
         if resp == Resp::V3 {
             self.send(&["HELLO", "3"]);
             self.resp = Resp::V3;
-            assert!(matches!(self.read(), RedisReply::Map(_)), "HELLO 3 is understood");
+            assert_matches!(self.read(), RedisReply::Map(_), "HELLO 3 is understood");
         }
         self
     }

@@ -1,5 +1,6 @@
 //! A Redis Cluster as one node.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::lock::error::{AcquireError, ConfigError};
@@ -48,7 +49,7 @@ async fn a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease() {
     blocking(|| cluster.migrate("{app}", || Handle::current().block_on(attempts())));
 
     assert!(rival.acquire_timeout("other", DEADLINE).await.expect("free").token() > guard.token());
-    assert!(matches!(rival.try_acquire("x").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(rival.try_acquire("x").await, Err(AcquireError::Contended { .. }));
     let longer_ttl = Duration::from_secs(3000);
     eventually_async(DEADLINE, || guard.extend(longer_ttl)).await;
     let store = RedisStore::open(&cluster.url(), "{app}:memory:").await.expect("a store");
@@ -74,5 +75,5 @@ async fn a_confined_user_can_use_a_cluster_alone_or_in_a_quorum() {
     assert!(permanent_error(builder(&shard)).await.contains("write redis+cluster://"));
     assert!(permanent_store_error(&shard).await.contains("write redis+cluster://"));
     let workaround = builder(&cluster.url()).prefix("{redfence:node}").build();
-    assert!(matches!(workaround, Err(ConfigError::Namespace { .. })));
+    assert_matches!(workaround, Err(ConfigError::Namespace { .. }));
 }

@@ -1,6 +1,5 @@
 //! Three clients increment a counter 1000 times each. The counter is in the deployment that fails over.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -55,7 +54,7 @@ async fn open(url: &str) -> SharedMemory {
 async fn increment(memory: &SharedMemory, key: Idempotency) {
     let work = |old: Option<Vec<u8>>| async move {
         let old: u64 = old.map_or(0, |old| serde_json::from_slice(&old).expect("a number"));
-        Ok::<_, Infallible>((old + 1).to_string().into_bytes())
+        Ok::<_, !>((old + 1).to_string().into_bytes())
     };
     loop {
         match memory.update_once("counter", Strategy::Locked, key, work).await {

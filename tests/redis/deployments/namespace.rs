@@ -1,5 +1,7 @@
 //! Namespaces on independent nodes (R20).
 
+use std::assert_matches;
+
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::memory::{InProcessStore, SharedMemory, StoreError, Strategy, UpdateError};
 
@@ -50,11 +52,8 @@ async fn no_lock_has_two_counters() {
         assert_eq!(locks.list().await.locks.keys().collect::<Vec<_>>(), ["x"]);
     }
     let intruder = prefixed.try_acquire("redfence:lock:x").await;
-    assert!(
-        matches!(intruder, Err(AcquireError::Config(ConfigError::NamespacedResource { .. }))),
-        "{intruder:?}"
-    );
-    assert!(matches!(client.namespace("a*").build(), Err(ConfigError::Namespace { .. })));
+    assert_matches!(intruder, Err(AcquireError::Config(ConfigError::NamespacedResource { .. })));
+    assert_matches!(client.namespace("a*").build(), Err(ConfigError::Namespace { .. }));
 
     // A store refuses to compare tokens from two namespaces.
     let memory = SharedMemory::new(InProcessStore::default());
@@ -62,5 +61,5 @@ async fn no_lock_has_two_counters() {
         |locks| memory.clone().with_locks(locks).json::<u8>("a:redfence:lock:b").strategy(Strategy::Locked);
     value(prefixed).update(|_| 1).await.expect("written");
     let mixed = value(namespaced).update(|_| 2).await;
-    assert!(matches!(mixed, Err(UpdateError::Store(StoreError::OtherBackend { .. }))), "{mixed:?}");
+    assert_matches!(mixed, Err(UpdateError::Store(StoreError::OtherBackend { .. })));
 }

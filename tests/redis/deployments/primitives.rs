@@ -1,5 +1,7 @@
 //! The primitives that take more than one lock, on a Redis Cluster.
 
+use std::assert_matches;
+
 use redfence::lock::error::AcquireError;
 
 use crate::deployments::setup::builder;
@@ -14,9 +16,9 @@ async fn names_of_different_hash_slots_are_locked_together() {
     let reader = rival.read("doc").timeout(DEADLINE).await.expect("free");
     for name in names {
         assert_eq!(guard.fence(name).expect("a token").lock(), Some(name));
-        assert!(matches!(rival.try_acquire(name).await, Err(AcquireError::Contended { .. })));
+        assert_matches!(rival.try_acquire(name).await, Err(AcquireError::Contended { .. }));
     }
-    assert!(matches!(holder.write("doc").try_acquire().await, Err(AcquireError::Contended { .. })));
+    assert_matches!(holder.write("doc").try_acquire().await, Err(AcquireError::Contended { .. }));
     drop(reader);
     holder.write("doc").timeout(DEADLINE).await.expect("no reader").release().await;
 }

@@ -1,5 +1,6 @@
 //! A primary under Sentinel (R19).
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::lock::error::AcquireError;
@@ -49,7 +50,7 @@ async fn a_replaced_primary_that_accepts_writes_grants_and_stores_nothing() {
     let longer_ttl = Duration::from_secs(3000);
     eventually_async(DEADLINE, || guard.extend(longer_ttl)).await;
     assert!(new.pttl("held") > 2_000_000, "the extension counted only at the new primary");
-    assert!(matches!(bystander.try_acquire("held").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(bystander.try_acquire("held").await, Err(AcquireError::Contended { .. }));
 
     let change = Change::set(b"after");
     while let Err(error) = store.write("k", change).await {

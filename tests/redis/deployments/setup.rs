@@ -1,5 +1,6 @@
 //! Helpers for the tests of all deployments.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::lock::Overview;
@@ -24,7 +25,7 @@ pub(crate) fn blocking<T>(step: impl FnOnce() -> T) -> T {
 pub(crate) async fn permanent_error(builder: LockBuilder) -> String {
     let locks = builder.allow_weak_quorum(true).build().expect("a lock");
     let error = locks.acquire_timeout("x", DEADLINE).await.expect_err("no lock");
-    assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unusable { .. });
     error.to_string()
 }
 
@@ -60,7 +61,7 @@ pub(crate) async fn use_every_feature(builder: LockBuilder, store: &str) {
         [(); 2].map(|()| builder.clone().label("holder").prefix("jobs/").build().expect("a lock"));
     let guard = locks.acquire_timeout("x", DEADLINE).await.expect("free");
     guard.extend(Duration::from_secs(400)).await.expect("held");
-    assert!(matches!(rival.try_acquire("x").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(rival.try_acquire("x").await, Err(AcquireError::Contended { .. }));
 
     // The waiter polls only once an hour, so a notification must wake it.
     let hour = Duration::from_secs(3600);
@@ -81,7 +82,7 @@ pub(crate) async fn use_every_feature(builder: LockBuilder, store: &str) {
 
     let permit = || locks.semaphore("pool", 2).try_acquire();
     let permits = (permit().await.expect("a permit"), permit().await.expect("another"));
-    assert!(matches!(permit().await, Err(AcquireError::Contended { .. })));
+    assert_matches!(permit().await, Err(AcquireError::Contended { .. }));
     drop(permits);
 
     let portable = locks.lock("y").timeout(DEADLINE).acquire_portable().await.expect("free");

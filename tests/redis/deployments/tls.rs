@@ -1,5 +1,7 @@
 //! Locks and stores accept the same certificates.
 
+use std::assert_matches;
+
 use redfence::memory::{Change, StoreError, StoreOptions, StoreUrl};
 
 use crate::deployments::setup::{blocking, builder, permanent_error};
@@ -36,7 +38,7 @@ async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store
     let distrusting = StoreOptions::default().tls_identity_files(&files.certificate, &files.key);
     for (url, options) in [(&url, &trusting), (&url, &distrusting), (&server.tls_url(), &complete)] {
         let error = write(url, options).await.expect_err("refused");
-        assert!(matches!(error, StoreError::Tls { .. }), "{error:?}");
+        assert_matches!(error, StoreError::Tls { .. });
     }
     let unreadable = StoreOptions::default().tls_authority("no certificate");
     for (url, options, expected) in [
@@ -45,7 +47,7 @@ async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store
         (url, &unreadable, "holds no certificate"),
     ] {
         let error = write(&url, options).await.expect_err("refused");
-        assert!(matches!(&error, StoreError::Address { problem } if problem.contains(expected)), "{error:?}");
+        assert_matches!(&error, StoreError::Address { problem } if problem.contains(expected));
     }
 }
 
@@ -105,6 +107,6 @@ async fn members_that_report_addresses_are_verified_by_the_name_in_the_url() {
     for url in by_address.iter().chain(&by_name[1..]) {
         let error = permanent_error(builder(url).tls_authority_file(trusted)).await;
         assert!(error.contains("not valid for name"), "{url}: {error}");
-        assert!(matches!(write(url, &options).await, Err(StoreError::Tls { .. })), "{url}");
+        assert_matches!(write(url, &options).await, Err(StoreError::Tls { .. }), "{url}");
     }
 }

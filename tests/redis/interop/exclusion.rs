@@ -1,5 +1,6 @@
 //! redfence and another client on the same nodes never hold a lock at the same time.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -33,9 +34,9 @@ async fn excludes_redfence(client: Client) -> TestResult {
     let locks = redfence_client(&nodes)?;
     let held = client.try_acquire(&nodes, "resource", TTL).expect("a free lock");
     let refused = locks.try_acquire("resource").await;
-    assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AcquireError::Contended { .. }));
     let refused = locks.acquire_timeout("resource", Duration::from_millis(1_500)).await;
-    assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AcquireError::Contended { .. }));
 
     assert!(locks.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.count_with("resource", &held.value), 3, "our attempts touched its keys");

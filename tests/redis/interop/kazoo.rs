@@ -1,5 +1,6 @@
 //! kazoo's lock and redfence on the same ZooKeeper path.
 
+use std::assert_matches;
 use std::process::Command;
 
 use redfence::DistributedLock;
@@ -40,7 +41,7 @@ async fn exclusion_is_mutual_with_a_pattern() {
     let theirs = kazoo(&[]).expect("a free lock");
     let overview = Overview::of(&locks.inspect("job").await.expect("a name"), locks.quorum());
     assert_eq!((overview.state, overview.holder.as_ref()), (LockState::Held, Some(&theirs.value)));
-    assert!(matches!(locks.try_acquire("job").await, Err(AcquireError::Contended { .. })));
+    assert_matches!(locks.try_acquire("job").await, Err(AcquireError::Contended { .. }));
     theirs.release();
 
     let ours = locks.try_acquire("job").await.expect("a free lock");

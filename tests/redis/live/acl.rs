@@ -1,5 +1,6 @@
 //! The rights of the Redis user in `docs/backends.md` are sufficient, and each of them is needed.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use redfence::LockBuilder;
@@ -34,7 +35,7 @@ async fn use_every_feature(nodes: &Cluster, client: LockBuilder) {
     let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free");
     // Use a longer TTL, because a node skips `PEXPIRE` if the remaining TTL is larger.
     guard.extend(LONG_TTL * 2).await.expect("still held");
-    assert!(matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
+    assert_matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. }));
     let waiter = locks.clone();
     let waiting = tokio::spawn(async move { waiter.acquire_timeout(NAME, SHORT_DEADLINE).await.map(drop) });
     // The first waiter soon listens for the releases of older clients, too.
@@ -55,7 +56,7 @@ async fn use_every_feature(nodes: &Cluster, client: LockBuilder) {
     nodes.iter().for_each(|node| {
         node.ask::<i64>(&["HSET", "data", "a", "b"]);
     });
-    assert!(matches!(locks.try_acquire("data").await, Err(AcquireError::NotALock { .. })));
+    assert_matches!(locks.try_acquire("data").await, Err(AcquireError::NotALock { .. }));
     assert!(locks.drain(SHORT_DEADLINE).await);
     // A node that has restarted joins again, while a lock is held.
     let joiner = client.build().expect("a lock");

@@ -1,6 +1,7 @@
 //! Acquisition: quorums, outcomes and error messages (field reports, section A). Rules R1, R3, R8 of
 //! `proto/safety.md`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::DistributedLock;
@@ -58,7 +59,7 @@ async fn b6_two_black_holed_nodes_fail_with_no_quorum_within_the_deadline() {
     proxied.proxies[2].black_hole();
     let (error, elapsed) = timed(within_deadline(client.try_acquire(NAME))).await;
     let error = error.expect_err("one node is no quorum");
-    assert!(matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. });
     print_measurement("B6", "no quorum, node timeout 5s", elapsed);
     assert!(NODE_TIMEOUT - ms(50) < elapsed, "{elapsed:?}");
     assert_eq!(
@@ -77,7 +78,7 @@ async fn b6_two_black_holed_nodes_fail_with_no_quorum_within_the_deadline() {
     };
     let request = client.lock(NAME).ttl(wait * 2).timeout(wait);
     let (error, ()) = tokio::join!(within_deadline(request.acquire()), advance_clock);
-    assert!(matches!(error, Err(AcquireError::NoQuorum { attempts: 2.., .. })), "{error:?}");
+    assert_matches!(error, Err(AcquireError::NoQuorum { attempts: 2.., .. }));
     let elapsed = clock.now().since(started);
     assert!(wait <= elapsed, "{elapsed:?}");
 }
@@ -110,8 +111,8 @@ async fn b8_held_by_another_and_redis_down_are_different_errors() {
     let taken = client.try_acquire(NAME).await.expect_err("it is held");
     nodes.iter().for_each(|node| node.kill());
     let down = client.try_acquire(NAME).await.expect_err("all are down");
-    assert!(matches!(taken, AcquireError::Contended { .. }), "{taken}");
-    assert!(matches!(down, AcquireError::NoQuorum { .. }), "{down}");
+    assert_matches!(taken, AcquireError::Contended { .. });
+    assert_matches!(down, AcquireError::NoQuorum { .. });
     assert!(taken.to_string().contains("held by another") && !down.to_string().contains("held by another"));
     drop(guard);
 }
@@ -134,7 +135,7 @@ async fn b9_one_refusing_node_is_tolerated_and_two_fail_without_leaving_keys() {
 
     proxied.proxies[0].cut();
     let error = client.try_acquire(NAME).await.expect_err("one node is no quorum");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     let message = error.to_string();
     assert!(message.contains("NOREPLICAS"), "the node's error is missing: {message}");
     eventually(SHORT_DEADLINE, || !proxied.nodes.exists_anywhere(NAME)).await;
@@ -159,7 +160,7 @@ async fn b10_application_data_under_the_name_of_the_lock_stays_untouched() {
             // The error is permanent, so it is returned without waiting.
             let error =
                 client.acquire_timeout(NAME, DEADLINE).await.expect_err("the key is the application's");
-            assert!(matches!(error, AcquireError::NotALock { .. }), "{mode:?} {write:?}: {error}");
+            assert_matches!(error, AcquireError::NotALock { .. }, "{mode:?} {write:?}: {error}");
             assert!(error.to_string().contains(expected) && !error.is_retryable(), "{error}");
             assert!(client.drain(SHORT_DEADLINE).await);
 
@@ -176,7 +177,7 @@ async fn b10_application_data_under_the_name_of_the_lock_stays_untouched() {
     nodes.each(|node| node.ask::<()>(&["SET", NAME, "a foreign value", "PX", "60000"]));
     for mode in [Mode::Fenced, Mode::Classic] {
         let error = client_in_mode(&nodes, mode).try_acquire(NAME).await.expect_err("another's");
-        assert!(matches!(error, AcquireError::Contended { .. }), "{mode:?}: {error}");
+        assert_matches!(error, AcquireError::Contended { .. }, "{mode:?}: {error}");
         assert_eq!(nodes.count_with(NAME, "a foreign value"), 3);
     }
 }
@@ -230,7 +231,7 @@ async fn b12_max_attempts_is_exact_and_no_pause_follows_the_last() {
     let pause = Duration::from_secs(1);
     let acquiring = client.lock(NAME).max_attempts(3).backoff(pause, pause).acquire();
     let (error, elapsed) = timed(within_deadline(acquiring)).await;
-    assert!(matches!(error, Err(AcquireError::Contended { attempts: 3, .. })), "{error:?}");
+    assert_matches!(error, Err(AcquireError::Contended { attempts: 3, .. }));
     print_measurement("B12", "three attempts, two pauses of 500ms to 1s", elapsed);
     let mut pauses = clock.take_sleeps();
     pauses.retain(|duration| (pause / 2..=pause).contains(duration));
@@ -252,7 +253,7 @@ async fn b13_a_single_attempt_is_not_retried_and_returns_at_once() {
         let error =
             within_deadline(client.lock(NAME).max_attempts(attempts).backoff(FOREVER, FOREVER).acquire())
                 .await;
-        assert!(matches!(error, Err(AcquireError::Contended { attempts: 1, .. })), "{error:?}");
+        assert_matches!(error, Err(AcquireError::Contended { attempts: 1, .. }));
         assert!(client.drain(SHORT_DEADLINE).await);
         assert_eq!(proxied.proxies.iter().map(count_grants).collect::<Vec<_>>(), [1, 1, 1]);
     }
@@ -270,7 +271,7 @@ async fn b15_overlapping_node_lists_do_not_both_lock() {
     second.try_acquire(NAME).await.expect_err("it is held");
     // A free lock fails too: the nodes that only the second list has are non-voting.
     let error = second.try_acquire("another").await.expect_err("one vote is no quorum");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     assert_eq!(nodes_replying(&error, |reply| *reply == NodeAnswer::Empty), [1, 2], "{error}");
     assert!(guard.is_held() && nodes_holding(&nodes, &guard) >= 2);
 }
@@ -283,7 +284,7 @@ async fn b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason() {
         let client = client_in_mode(&shards, mode);
         let error =
             client.acquire_timeout(NAME, DEADLINE).await.expect_err("these are not independent nodes");
-        assert!(matches!(error, AcquireError::Unusable { .. }), "{mode:?}: {error}");
+        assert_matches!(error, AcquireError::Unusable { .. }, "{mode:?}: {error}");
         let shard = |reply: &NodeAnswer| matches!(reply, NodeAnswer::Failed(NodeError::ClusterShard(_)));
         assert!(nodes_replying(&error, shard).len() >= 2, "{mode:?}: {error}");
         assert!(error.to_string().contains("write redis+cluster://"), "{error}");
@@ -291,7 +292,7 @@ async fn b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason() {
     // A single shard is refused too, because the keys of one lock are in different slots.
     let single_shard = builder([shards[0].url()]).allow_weak_quorum(true).build().expect("a lock");
     let error = single_shard.acquire_timeout(NAME, DEADLINE).await.expect_err("not an independent node");
-    assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unusable { .. });
     assert!(error.to_string().contains("write redis+cluster://"), "{error}");
 }
 
@@ -312,7 +313,7 @@ async fn b17b_one_to_five_nodes_tolerate_exactly_a_minority_of_dead_nodes() {
             assert_eq!(outcome.is_ok(), dead <= tolerated, "{dead} of {n} dead: {outcome:?}");
             match outcome {
                 Ok(guard) => assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released),
-                Err(error) => assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}"),
+                Err(error) => assert_matches!(error, AcquireError::NoQuorum { .. }),
             }
             assert!(client.drain(SHORT_DEADLINE).await);
         }

@@ -1,6 +1,7 @@
 //! Bad input gives a typed error with the offending values and a remedy, and changes nothing on the nodes.
 //! Rule R14 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -23,11 +24,11 @@ fn build_error<const N: usize>(urls: [&str; N]) -> ConfigError {
 fn invalid_node_lists_are_refused_before_any_request() {
     let [a, b] = ["redis://127.0.0.1:1", "redis://127.0.0.1:2"];
     assert_eq!(build_error([]), ConfigError::NoNodes);
-    assert!(matches!(build_error([a]), ConfigError::WeakQuorum { nodes: 1, spare: 0 }));
-    assert!(matches!(build_error([a, b]), ConfigError::WeakQuorum { nodes: 2, spare: 0 }));
+    assert_matches!(build_error([a]), ConfigError::WeakQuorum { nodes: 1, spare: 0 });
+    assert_matches!(build_error([a, b]), ConfigError::WeakQuorum { nodes: 2, spare: 0 });
     let many: Vec<_> = (1..=33).map(|port| format!("redis://127.0.0.1:{port}")).collect();
     let error = DistributedLock::builder().nodes(many).build().expect_err("too many");
-    assert!(matches!(error, ConfigError::TooManyNodes { given: 33, .. }), "{error}");
+    assert_matches!(error, ConfigError::TooManyNodes { given: 33, .. });
 
     for duplicate in [a, "redis://user:secret@127.0.0.1:1", "redis://127.0.0.1:1/3"] {
         let error = build_error([a, b, duplicate]);
@@ -36,7 +37,7 @@ fn invalid_node_lists_are_refused_before_any_request() {
     }
     for bad in ["", "127.0.0.1:6379", "http://127.0.0.1:1", "redis://", "redis://127.0.0.1:port"] {
         let error = build_error([a, b, bad]);
-        assert!(matches!(error, ConfigError::BadNode { .. }), "{bad:?}: {error}");
+        assert_matches!(error, ConfigError::BadNode { .. }, "{bad:?}: {error}");
         assert!(error.to_string().contains("redis://[user:password@]host:port"), "{error}");
     }
     let error = build_error([a, b, "redis//user:secret@host:1"]);
@@ -44,7 +45,7 @@ fn invalid_node_lists_are_refused_before_any_request() {
 
     let error =
         DistributedLock::builder().nodes([a]).node_timeout(Duration::ZERO).allow_weak_quorum(true).build();
-    assert!(matches!(error.expect_err("no node timeout"), ConfigError::OutOfRange { .. }));
+    assert_matches!(error.expect_err("no node timeout"), ConfigError::OutOfRange { .. });
 }
 
 #[live]
@@ -68,10 +69,11 @@ async fn invalid_arguments_are_refused_before_any_request() {
     }
     assert_eq!(refused("", LONG_TTL).await, ConfigError::EmptyResource);
     let long = "x".repeat(MAX_RESOURCE_BYTES + 1);
-    assert!(matches!(refused(&long, LONG_TTL).await, ConfigError::LongResource { bytes: 1025, max: 1024 }));
+    assert_matches!(refused(&long, LONG_TTL).await, ConfigError::LongResource { bytes: 1025, max: 1024 });
     for reserved in ["redfence:node", "redfence:counter:x", "redfence:"] {
-        assert!(
-            matches!(refused(reserved, LONG_TTL).await, ConfigError::ReservedResource { .. }),
+        assert_matches!(
+            refused(reserved, LONG_TTL).await,
+            ConfigError::ReservedResource { .. },
             "{reserved}"
         );
     }
@@ -79,7 +81,7 @@ async fn invalid_arguments_are_refused_before_any_request() {
     default_interval.try_acquire().await.expect("a third of the TTL is early enough").release().await;
     let long_interval = builder(nodes.urls()).ttl(ms(100)).extend_interval(ms(90)).build().expect("a lock");
     let error = long_interval.lock(NAME).auto_extend(true).try_acquire().await.expect_err("too rare");
-    assert!(matches!(error, AcquireError::Config(ConfigError::ExtendTooRare { .. })), "{error}");
+    assert_matches!(error, AcquireError::Config(ConfigError::ExtendTooRare { .. }));
 
     let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free");
     let error = guard.extend(Duration::ZERO).await.expect_err("no TTL");
@@ -94,7 +96,7 @@ fn an_acquisition_outside_a_runtime_is_refused() {
     let mut acquiring = std::pin::pin!(locks.try_acquire(NAME));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let std::task::Poll::Ready(result) = acquiring.as_mut().poll(&mut context) else { panic!("it waits") };
-    assert!(matches!(result, Err(AcquireError::Config(ConfigError::NoRuntime))), "{result:?}");
+    assert_matches!(result, Err(AcquireError::Config(ConfigError::NoRuntime)));
 }
 
 #[live]
@@ -148,7 +150,7 @@ async fn a_key_that_holds_something_else_is_an_error_and_stays_as_it_is() {
             .await
             .expect("it waits");
         let error = error.expect_err("it is not a lock");
-        assert!(matches!(error, AcquireError::NotALock { .. }), "{command:?}: {error}");
+        assert_matches!(error, AcquireError::NotALock { .. }, "{command:?}: {error}");
         assert!(error.to_string().contains("another resource name"), "{error}");
         assert!(!error.is_retryable());
         assert!(locks.drain(SHORT_DEADLINE).await);
@@ -312,7 +314,7 @@ async fn a_wrong_password_is_reported_but_not_printed() {
         let error = error.expect("the error is permanent").expect_err("the password is wrong");
         // An immediate retry, during the pause before reconnecting, reports the same error.
         let again = locks.try_acquire(NAME).await.expect_err("the password is wrong");
-        assert!(matches!(again, AcquireError::Unusable { .. }), "{again}");
+        assert_matches!(again, AcquireError::Unusable { .. });
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
         let refused =
             report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Authentication(_))));

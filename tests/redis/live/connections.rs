@@ -1,5 +1,7 @@
 //! Ways to reach a node: unix sockets, users, TLS.
 
+use std::assert_matches;
+
 use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
@@ -30,10 +32,7 @@ async fn unix_sockets_reach_the_nodes() {
     let short = urls.iter().map(|url| url.replace("redis+unix://", "unix://"));
     assert_lock_works(&builder(short).build().expect("a lock"), &nodes).await;
     let duplicate = builder([urls[0].clone(), urls[1].clone(), urls[0].clone()]).build();
-    assert!(
-        matches!(duplicate, Err(ConfigError::DuplicateNode { first: 1, second: 3, .. })),
-        "{duplicate:?}"
-    );
+    assert_matches!(duplicate, Err(ConfigError::DuplicateNode { first: 1, second: 3, .. }));
 }
 
 #[live]
@@ -74,9 +73,9 @@ async fn tls_reaches_nodes_whose_authority_is_trusted() {
         assert!(refused >= 2, "{error}");
     }
     let bad = tls(&nodes).tls_authority("-----BEGIN CERTIFICATE-----\nnot base64\n").build();
-    assert!(matches!(bad, Err(ConfigError::BadNode { .. })), "{bad:?}");
+    assert_matches!(bad, Err(ConfigError::BadNode { .. }));
     let plain = builder(nodes.urls()).tls_authority(authorities(&nodes)).build();
-    assert!(matches!(plain, Err(ConfigError::PlainNode { .. })), "{plain:?}");
+    assert_matches!(plain, Err(ConfigError::PlainNode { .. }));
 }
 
 #[live]
@@ -97,5 +96,5 @@ async fn tls_shows_a_certificate_to_nodes_that_ask_for_one() {
     assert!(!format!("{builder:?}").contains("PRIVATE KEY"));
     assert_lock_works(&builder.build().expect("a lock"), &nodes).await;
     let bad = trusting().tls_identity("nothing", "nothing").build();
-    assert!(matches!(bad, Err(ConfigError::BadNode { .. })), "{bad:?}");
+    assert_matches!(bad, Err(ConfigError::BadNode { .. }));
 }

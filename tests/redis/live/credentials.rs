@@ -1,5 +1,6 @@
 //! Passwords, certificates and primaries that change while a client runs.
 
+use std::assert_matches;
 use std::os::unix::fs::symlink;
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
@@ -81,7 +82,7 @@ async fn a_corrected_password_works_on_the_next_attempt() {
     let locks = single_node_builder(node.url_as("app", "second")).build().expect("a lock");
     for _ in 0..3 {
         let error = locks.acquire_timeout(NAME, DEADLINE).await.expect_err("a wrong password");
-        assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
+        assert_matches!(error, AcquireError::Unusable { .. });
     }
     node.ask::<()>(&["ACL", "SETUSER", "app", ">second"]);
     drop(locks.acquire_timeout(NAME, DEADLINE).await.expect("the password is right now"));

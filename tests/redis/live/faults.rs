@@ -1,5 +1,7 @@
 //! Basic locking, also with nodes that are dead, frozen or non-voting. Rules R1, R10 of `proto/safety.md`.
 
+use std::assert_matches;
+
 use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
@@ -22,7 +24,7 @@ async fn a_lock_is_acquired_and_released() {
     eventually(SHORT_DEADLINE, || nodes_holding(&nodes, &guard) == 5).await;
 
     let error = rival.try_acquire(NAME).await.expect_err("the lock is held");
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    assert_matches!(error, AcquireError::Contended { .. });
     let taken = nodes_replying(&error, |reply| matches!(reply, NodeAnswer::Taken { remaining: Some(_) }));
     assert!(taken.len() >= 3, "{error}");
     assert!(rival.drain(SHORT_DEADLINE).await);
@@ -104,7 +106,7 @@ async fn assert_lock_works(client: &DistributedLock, nodes: &Cluster, case: &str
     assert!(guard.remaining() > LONG_TTL && nodes_holding(nodes, &guard) >= 3, "{case}: {guard:?}");
     let rival = without_joins(nodes);
     let error = rival.try_acquire(NAME).await.expect_err("it is held");
-    assert!(matches!(error, AcquireError::Contended { .. }), "{case}: {error}");
+    assert_matches!(error, AcquireError::Contended { .. }, "{case}: {error}");
     // A late request of the rival would be granted after the release. A frozen node blocks a drain.
     if nodes.iter().all(|node| node.condition() != Condition::Stopped) {
         assert!(rival.drain(SHORT_DEADLINE).await);
@@ -125,7 +127,7 @@ async fn one_and_two_of_five_nodes_dead_do_not_stop_the_lock() {
     assert_lock_works(&client, &nodes, "two dead").await;
     nodes[1].kill();
     let error = client.try_acquire(NAME).await.expect_err("two nodes are no quorum");
-    assert!(matches!(error, AcquireError::NoQuorum { needed: 3, nodes: 5, .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { needed: 3, nodes: 5, .. });
     assert_eq!(nodes_replying(&error, |reply| matches!(reply, NodeAnswer::Failed(_))), [0, 1, 3]);
     nodes[0].restart(Restart::KeepData);
     let guard = client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("three nodes are up");
@@ -143,7 +145,7 @@ async fn one_and_two_of_five_nodes_hung_do_not_stop_the_lock() {
     assert_lock_works(&client, &nodes, "two hung").await;
     nodes[1].stop();
     let error = client.try_acquire(NAME).await.expect_err("two nodes are no quorum");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     assert_eq!(
         nodes_replying(&error, |reply| !matches!(reply, NodeAnswer::Granted { .. })),
         [0, 1, 3],
@@ -175,7 +177,7 @@ async fn one_and_two_of_five_nodes_wiped_do_not_vote_and_do_not_stop_the_lock() 
     // A quorum is a majority of all five nodes, not of the voters, so one more failure stops the lock.
     nodes[4].kill();
     let error = client.try_acquire(NAME).await.expect_err("two votes are no quorum");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     assert_eq!(nodes_replying(&error, |reply| *reply == NodeAnswer::Empty), [0, 3]);
 }
 
@@ -190,7 +192,7 @@ async fn three_of_five_nodes_wiped_are_an_error_that_names_them() {
     }
     for client in [build(), build()] {
         let error = client.try_acquire(NAME).await.expect_err("two votes are no quorum");
-        assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+        assert_matches!(error, AcquireError::NoQuorum { .. });
         assert_eq!(nodes_replying(&error, |reply| *reply == NodeAnswer::Empty), [1, 2, 4]);
         for index in [1, 2, 4] {
             assert!(error.to_string().contains(&nodes[index].addr().to_string()), "{error}");

@@ -1,5 +1,6 @@
 //! Joins give a vote to nodes that are new, have restarted or have lost data. Rule R10 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ async fn a_node_whose_restarts_are_trusted_votes_at_once() {
     let locks = short_ttl_builder(&nodes).ttl(LONG_TTL).build().expect("a lock");
     let settings = FirstStart { floor: 70, trust_restarts: true };
     let started = locks.admin().init(settings).await.expect("Redis nodes").outcome;
-    assert!(matches!(started, JoinOutcome::Started { floor: 71 }), "{started}");
+    assert_matches!(started, JoinOutcome::Started { floor: 71 });
     let mut last_token = 70;
     assert_token_rises(&locks, &mut last_token).await;
     for node in &nodes {
@@ -250,7 +251,7 @@ async fn a_client_without_auto_join_reports_the_non_voting_nodes() {
     assert!(locks.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.keys("*"), vec![Some(Vec::<String>::new()); 3], "an empty node is left alone");
     let joined = locks.admin().join(|_| {}).await.expect("Redis nodes").outcome;
-    assert!(matches!(joined, JoinOutcome::Started { .. }), "{joined}");
+    assert_matches!(joined, JoinOutcome::Started { .. });
     locks.try_acquire(NAME).await.expect("all nodes vote").release().await;
 }
 
@@ -268,7 +269,7 @@ async fn recovery_from_lost_counters_can_be_left_to_the_operator() {
     // A majority loses its data.
     [0, 1].iter().for_each(|&node: &usize| nodes[node].ask::<()>(&["FLUSHALL"]));
     let error = locks.lock(NAME).ttl(LONG_TTL).timeout(SHORT_TTL).acquire().await.expect_err("one vote");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     assert!(locks.drain(SHORT_DEADLINE).await);
     let refused = locks.admin().join(|_| {}).await.expect("Redis nodes").outcome;
     assert!(matches!(refused, JoinOutcome::CountersLost { .. }) && refused.is_permanent(), "{refused}");

@@ -1,5 +1,6 @@
 //! Many simultaneous waiters: their load on the nodes, their memory use, and their longest wait.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,7 +110,7 @@ async fn a_short_wait_ends_in_time_while_nodes_are_frozen() {
     nodes[2].stop();
     for _ in 0..5 {
         let outcome = within_deadline(locks.acquire_timeout(NAME, ms(50))).await;
-        assert!(matches!(outcome, Err(AcquireError::NoQuorum { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(AcquireError::NoQuorum { .. }));
     }
 }
 

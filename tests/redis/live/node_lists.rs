@@ -1,6 +1,8 @@
 //! Inconsistent node lists give typed errors with a remedy, and nodes that deny `INFO` give a warning. Rule
 //! R10 of `proto/safety.md`.
 
+use std::assert_matches;
+
 use redfence::DistributedLock;
 use redfence::lock::JoinOutcome;
 use redfence::lock::error::AcquireError;
@@ -31,7 +33,7 @@ async fn a_list_of_three_on_nodes_of_five_is_refused() {
     let short_list = builder(&nodes.urls()[..3]).build().expect("a lock");
     let error = tokio::time::timeout(SHORT_DEADLINE, short_list.acquire_timeout(NAME, DEADLINE)).await;
     let error = error.expect("the error is permanent").expect_err("lists differ");
-    assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unusable { .. });
     assert!(failed_nodes(&error, is_other_size).len() >= 2, "{error}");
     assert!(error.to_string().contains("give every client the same list"), "{error}");
     assert!(!nodes.exists_anywhere(NAME), "it was not even asked for");

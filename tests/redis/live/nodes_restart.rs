@@ -1,5 +1,6 @@
 //! Node restarts and lost connections (field reports, section G). Rule R10 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::DistributedLock;
@@ -16,7 +17,7 @@ use crate::live::support::{
 pub(crate) async fn extend_with_retries(guard: &LockGuard, ttl: Duration) {
     let attempt = async || {
         let result = guard.extend(ttl).await;
-        result.inspect_err(|error| assert!(matches!(error, ExtendError::NoQuorum { .. }), "{error}"))
+        result.inspect_err(|error| assert_matches!(error, ExtendError::NoQuorum { .. }))
     };
     Deadline::after(SHORT_DEADLINE).poll_every(ms(20), attempt).await;
 }
@@ -56,7 +57,7 @@ async fn b75_a_holder_keeps_its_lease_when_a_node_loses_its_data() {
     assert!(guard.is_held());
     extend_with_retries(&guard, LONG_TTL).await;
     let error = other.try_acquire(NAME).await.expect_err("two of three are taken");
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    assert_matches!(error, AcquireError::Contended { .. });
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
 }
 
@@ -100,7 +101,7 @@ async fn a_client_that_reached_no_node_bootstraps_the_nodes_once_they_start() {
     let locks = locks(&nodes);
     nodes.iter().for_each(RedisServer::kill);
     let error = locks.try_acquire(NAME).await.expect_err("nobody is there");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     nodes.iter().for_each(|node| node.restart(Restart::KeepData));
     locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("fresh nodes").release().await;
 }

@@ -1,5 +1,6 @@
 //! Clients that share nothing are served in order of arrival (`R17`).
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use redfence::lock::error::AcquireError;
@@ -91,7 +92,7 @@ async fn o2_short_tries_leave_no_entry_and_displace_nobody() {
     queue.add_without_polling(2).await;
     let impatient = locks(&nodes);
     for round in 0..60 {
-        assert!(matches!(impatient.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
+        assert_matches!(impatient.try_acquire(NAME).await, Err(AcquireError::Contended { .. }));
         assert!(impatient.acquire_timeout(NAME, ms(1 + round % 6)).await.is_err());
     }
     assert!(impatient.drain(SHORT_DEADLINE).await);
@@ -225,7 +226,7 @@ async fn a_cancelled_waiter_passes_on_its_turn() {
     })
     .await;
     let refused = locks(&proxied.nodes).try_acquire(NAME).await;
-    assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AcquireError::Contended { .. }));
     first.abort();
     proxied.each_proxy(|proxy| proxy.pass());
     assert_eq!(queue.wait_until_served(1).await, [1]);

@@ -1,6 +1,7 @@
 //! Dropped guards, cancelled waits, late grants and dropped clients leave no orphaned keys (field reports,
 //! section E). Rules R5, R12 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -138,7 +139,7 @@ impl LateGrant {
     async fn fail_attempt(&self) {
         let attempt = self.locks.lock(NAME).max_attempts(1).acquire();
         let error = self.clock.paused(attempt).await.expect_err("taken on two of three");
-        assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+        assert_matches!(error, AcquireError::Contended { .. });
     }
 
     fn third_node_granted(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The node record and the quarantine on real servers (R15). Durations are checked in virtual time, in
 //! `tests/sim/recovery.rs`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -118,10 +119,8 @@ async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_n
         let locks = connect();
         let error = locks.try_acquire("guard").await.expect_err("a forgotten lease may be held");
         let remaining = error.report().and_then(|report| report.availability());
-        assert!(
-            matches!(remaining, Some(Availability::Recovering(remaining)) if remaining > DAY - LONG_TTL * 5),
-            "{error}"
-        );
+        assert_matches!(remaining, Some(Availability::Recovering(remaining)) if remaining > DAY - LONG_TTL * 5,
+            "{error}");
         locks.admin().finish_rejoin().await;
     };
     assert_refused().await;
@@ -172,10 +171,8 @@ async fn a_client_that_notices_a_total_data_loss_starts_a_quarantine_for_all() {
     let assert_quarantined = async |locks: &DistributedLock| {
         let error = locks.try_acquire(NAME).await.expect_err("a forgotten lease may be held");
         let availability = error.report().and_then(|report| report.availability());
-        assert!(
-            matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY - LONG_TTL),
-            "{error}"
-        );
+        assert_matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY - LONG_TTL,
+            "{error}");
         assert!(error.to_string().contains("the nodes can vote again in"), "{error}");
     };
     let check_new_client = async {
@@ -324,7 +321,7 @@ async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
         let newcomer = builder(nodes.urls()).max_rejoin_wait(DAY).build().expect("a lock");
         let error = newcomer.try_acquire(NAME).await.expect_err("the lease is valid");
         let availability = error.report().and_then(|report| report.availability());
-        assert!(matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY / 2), "{error}");
+        assert_matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY / 2, "{error}");
 
         drop((lease, holder));
         eventually(SHORT_DEADLINE, || subscribers() == 0).await;

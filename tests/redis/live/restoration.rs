@@ -1,5 +1,6 @@
 //! A key that one node lacks is set again, but never for a lease that has ended.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::AcquireError;
@@ -121,7 +122,7 @@ async fn an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_f
     eventually(DEADLINE, || (0..3).all(|node| proxied.nodes[node].exists(NAME))).await;
     proxied.proxies[..2].iter().for_each(Proxy::cut);
     let broken = operator.admin().break_lock(NAME, "stuck").await.expect("a name");
-    assert!(matches!(broken.next, Some(AcquireError::NoQuorum { .. })), "{broken:?}");
+    assert_matches!(broken.next, Some(AcquireError::NoQuorum { .. }), "{broken:?}");
 
     let report = holder.extend_owner(NAME, owner, TTL).await.expect("a name");
     assert!(report.count(|answer| *answer == NodeAnswer::Extended) < 2, "{report}");

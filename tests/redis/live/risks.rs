@@ -1,5 +1,7 @@
 //! The log warns of nodes that void a guarantee, and is silent about healthy ones.
 
+use std::assert_matches;
+
 use redfence::{AcquireError, DistributedLock, Mode};
 
 use crate::live::clock::TestClock;
@@ -45,7 +47,7 @@ async fn evicting_nodes_grant_nothing_until_they_are_corrected() {
         let clock = TestClock::start();
         let locks = builder(nodes.urls()).mode(mode).clock(clock.clone()).build().expect("a lock");
         let refused = locks.acquire_timeout("lock", SHORT_DEADLINE).await.expect_err("every node evicts");
-        assert!(matches!(refused, AcquireError::Unusable { .. }), "{refused}");
+        assert_matches!(refused, AcquireError::Unusable { .. });
         assert!(refused.to_string().contains("noeviction"), "{refused}");
         assert!(locks.drain(SHORT_DEADLINE).await && !nodes.exists_anywhere("lock"));
 

@@ -1,5 +1,6 @@
 //! A semaphore admits at most its number of holders, and serves waiters in order (`R18`).
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
@@ -24,10 +25,7 @@ async fn take_permit(locks: &DistributedLock, permits: u32) -> LockGuard {
 
 async fn assert_full(locks: &DistributedLock, permits: u32) {
     let refused = locks.semaphore(NAME, permits).try_acquire().await;
-    assert!(
-        matches!(&refused, Err(AcquireError::Contended { resource, .. }) if resource == NAME),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(AcquireError::Contended { resource, .. }) if resource == NAME);
 }
 
 /// Starts waiters that only notifications can wake. Each starts after the previous one is queued.
@@ -229,5 +227,5 @@ async fn sizes_and_names_that_cannot_work_are_refused() {
     }
     assert_eq!(client.semaphore("", 2).acquire().await.err(), Some(ConfigError::EmptyResource.into()));
     let long = client.semaphore("x".repeat(1_020), 2).try_acquire().await;
-    assert!(matches!(long, Err(AcquireError::Config(ConfigError::LongResource { .. }))), "{long:?}");
+    assert_matches!(long, Err(AcquireError::Config(ConfigError::LongResource { .. })));
 }

@@ -1,5 +1,6 @@
 //! Constants, clients and helpers for the live tests.
 
+use std::assert_matches;
 use std::panic::Location;
 use std::time::Duration;
 
@@ -144,7 +145,7 @@ pub(crate) async fn trust_restarts(nodes: &Cluster) {
 pub(crate) async fn assert_held(nodes: &Cluster, name: &str) {
     let rival = locks(nodes);
     let second = rival.try_acquire(name).await;
-    assert!(matches!(second, Err(AcquireError::Contended { .. })), "{name}: {second:?}");
+    assert_matches!(second, Err(AcquireError::Contended { .. }), "{name}: {second:?}");
     assert!(rival.drain(SHORT_DEADLINE).await);
 }
 

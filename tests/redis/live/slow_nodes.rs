@@ -1,5 +1,6 @@
 //! Slow nodes cost time, not the lock. Rules R31 and R32 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -59,7 +60,7 @@ async fn an_acquisition_on_slow_nodes_names_the_node_timeout() {
     let locks = default_client(&proxied).await;
     proxied.each_proxy(Proxy::hold_replies);
     let error = locks.try_acquire(NAME).await.expect_err("no reply");
-    assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
+    assert_matches!(error, AcquireError::NoQuorum { .. });
     assert!(error.to_string().contains("--node-timeout"), "{error}");
 }
 

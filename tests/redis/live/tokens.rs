@@ -1,6 +1,7 @@
 //! Each new holder gets a larger fencing token, whatever happens to single nodes. Rule R8 of
 //! `proto/safety.md`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::lock::clock::{Clock, SystemClock};
@@ -155,7 +156,7 @@ async fn p7_failed_confirm_rounds_lower_no_counter_and_reuse_no_token() {
             .await;
         clock.skip(SHORT_DEADLINE);
         let error = attempt.await.expect("no panic").expect_err("no confirm was answered");
-        assert!(matches!(error, AcquireError::NoQuorum { .. }), "round {round}: {error}");
+        assert_matches!(error, AcquireError::NoQuorum { .. }, "round {round}: {error}");
         proxied.each_proxy(|proxy| proxy.pass());
         assert!(locks.drain(SHORT_DEADLINE).await);
         assert!(!nodes.exists_anywhere(NAME), "round {round}");
@@ -323,11 +324,9 @@ async fn b81_an_unreachable_node_does_not_make_a_held_lock_look_free() {
     for fault in [RedisServer::stop, RedisServer::kill] {
         fault(&nodes[0]);
         let inspection = inspector.inspect(NAME).await.expect("a name");
-        assert!(
-            matches!(
-                inspection.answer(NodeId::new(0)),
-                Some(Err(NodeError::NoAnswer(_) | NodeError::Unreachable(_)))
-            ),
+        assert_matches!(
+            inspection.answer(NodeId::new(0)),
+            Some(Err(NodeError::NoAnswer(_) | NodeError::Unreachable(_))),
             "not heard is not free: {inspection:?}"
         );
         for report in inspection.iter().skip(1) {

@@ -1,6 +1,7 @@
 //! The TTL of lock keys: units, extreme values and wrong clocks (field reports, section B). Rules R2, R4 of
 //! `proto/safety.md`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,9 +42,9 @@ async fn b18_tiny_ttls_are_refused_or_leave_less_validity_than_ttl() {
                 held += 1;
                 assert!(guard.remaining() < ttl, "{guard:?}");
                 let extended = guard.extend(ms(1)).await;
-                assert!(matches!(extended, Ok(_) | Err(ExtendError::Lost(_))), "{extended:?}");
+                assert_matches!(extended, Ok(_) | Err(ExtendError::Lost(_)));
             }
-            Err(error) => assert!(matches!(error, AcquireError::ValidityExhausted { .. }), "{error}"),
+            Err(error) => assert_matches!(error, AcquireError::ValidityExhausted { .. }),
         }
     }
     print_measurement("B18", "locks held of 60 with TTLs of 3, 10 and 50 ms", held);
@@ -63,7 +64,7 @@ async fn b19_auto_extension_works_with_a_small_ttl_and_refuses_a_tiny_one() {
     warm_up(&client).await;
     let panics = library_panics();
     let refused = client.lock(NAME).ttl(ms(2)).run(|_| async {}).await;
-    assert!(matches!(refused, Err(RunError::Acquire(AcquireError::Config(_)))), "{refused:?}");
+    assert_matches!(refused, Err(RunError::Acquire(AcquireError::Config(_))));
     // With the smallest valid TTLs, a run succeeds, loses its lease or is too slow. It never panics.
     for millis in [3, 4, 10] {
         let tiny =
@@ -185,7 +186,7 @@ async fn b24_the_lock_tolerates_a_node_whose_clock_is_or_steps_an_hour_ahead() {
     nodes[2].shift_clock(HOUR * 2);
     eventually(SHORT_DEADLINE, || !nodes[2].exists(NAME)).await;
     let error = rival.try_acquire(NAME).await.expect_err("it is held at two nodes");
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    assert_matches!(error, AcquireError::Contended { .. });
     // The third node granted the rival's attempt. Until it is released, that key blocks the restoration.
     assert!(rival.drain(SHORT_DEADLINE).await);
     assert!(guard.is_held());

@@ -1,6 +1,7 @@
 //! Waiters are woken by releases, do not starve, cause little load and respect their timeouts (field reports,
 //! section F). Rule R13 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -254,7 +255,7 @@ async fn b72_a_wait_ends_in_time_when_all_nodes_are_silent() {
     for (kind, locks) in [("open connections", warmed), ("no connection yet", cold)] {
         let (acquired, elapsed) = timed(within_deadline(locks.acquire_timeout(NAME, wait))).await;
         let error = acquired.expect_err("nobody can have answered");
-        assert!(matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. }), "{error}");
+        assert_matches!(error, AcquireError::NoQuorum { needed: 2, nodes: 3, .. });
         print_measurement("b72", kind, elapsed);
         assert!(wait <= elapsed, "{kind}: {elapsed:?}");
     }

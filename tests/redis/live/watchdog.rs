@@ -1,6 +1,7 @@
 //! Automatic extension survives errors, and stops when the hold ends (field reports, section C). Rules R7,
 //! R11 of `proto/safety.md`.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
@@ -217,7 +218,7 @@ async fn b39_a_deleted_lock_ends_the_work_and_is_not_recreated() {
         "from the deletion to the end of the work, extending every 300ms",
         stopwatch.elapsed(),
     );
-    assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::QuorumGone, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(RunError::Lost { reason: LostReason::QuorumGone, .. }));
     assert!(stopped.load(Ordering::Acquire), "the work goes on");
     while stopwatch.elapsed() < ms(1_500) {
         assert!(!nodes.exists_anywhere(NAME), "the key was made again");
@@ -249,7 +250,7 @@ async fn b39_max_hold_is_respected() {
     };
     let outcome = within_deadline(client.lock(NAME).max_hold(max_hold).run(work)).await;
     let elapsed = clock.now().since(started);
-    assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::MaxHold, .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(RunError::Lost { reason: LostReason::MaxHold, .. }));
     assert!(max_hold <= elapsed + ms(2), "{elapsed:?}");
     assert!(client.drain(SHORT_DEADLINE).await && !proxied.nodes.exists_anywhere(NAME));
     assert_no_extensions(&proxied.proxies, ms(300)).await;
@@ -376,7 +377,7 @@ async fn a_lock_is_not_re_entrant() {
     };
     let (waited, ()) = tokio::join!(client.acquire_timeout(NAME, SHORT_DEADLINE), end_the_wait);
     for again in [client.try_acquire(NAME).await, waited] {
-        assert!(matches!(again, Err(AcquireError::Contended { .. })), "{again:?}");
+        assert_matches!(again, Err(AcquireError::Contended { .. }));
     }
     assert!(guard.is_held());
     guard.release().await;
@@ -451,7 +452,7 @@ async fn b45c_frequent_renewals_stop_when_the_hold_ends() {
             guard.release().await;
         }
         let reason = lease.lost_reason();
-        assert!(matches!(reason, Some(LostReason::Released | LostReason::Expired)), "{reason:?}");
+        assert_matches!(reason, Some(LostReason::Released | LostReason::Expired));
         leases.push((lease, reason));
     }
     assert!(client.drain(SHORT_DEADLINE).await);

@@ -1,5 +1,6 @@
 //! Performs the steps of a trace on real nodes, and compares the state with the model's after each.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -487,7 +488,7 @@ fn bootstrap(nodes: &Cluster) {
         .expect("a lock");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let joined = runtime.block_on(locks.admin().init(FirstStart::default())).expect("Redis nodes");
-    assert!(matches!(joined.outcome, JoinOutcome::Started { .. }), "{joined:?}");
+    assert_matches!(joined.outcome, JoinOutcome::Started { .. }, "{joined:?}");
     nodes.each(|node| node.ask::<u64>(&["HSET", NODE_RECORD, "floor", "0", "high", "0"]));
     assert_eq!(nodes.get(LOCK_NAME), vec![None; nodes.len()]);
 }

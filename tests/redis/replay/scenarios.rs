@@ -1,5 +1,6 @@
 //! The replayed counterexamples, and how the production lock is expected to differ from the model in each.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use redfence_proto::redlock::invariants::Violation;
@@ -79,7 +80,7 @@ fn s10_a_pause_after_the_check_loses_an_update_without_two_holders() {
         "s10",
         ReplayOptions::as_in_the_model("no-lost-update"),
     );
-    assert!(matches!(result.violations[..], [Violation::LostUpdate { .. }]), "{:?}", result.violations);
+    assert_matches!(result.violations[..], [Violation::LostUpdate { .. }], "{:?}", result.violations);
     assert_eq!((result.writes, result.value), (2, 1), "two writes were accepted, and one is gone");
     assert_never_two_holders(&result);
 }
@@ -89,7 +90,7 @@ fn s12_a_plain_delete_removes_another_owners_key() {
     let model = ReplayOptions::as_in_the_model("release-safety");
     let result =
         replay("s12-plain-delete-release-safety", "s12", ReplayOptions { plain_delete: true, ..model });
-    assert!(matches!(result.violations[..], [Violation::ForeignKeyEnded { .. }]), "{:?}", result.violations);
+    assert_matches!(result.violations[..], [Violation::ForeignKeyEnded { .. }], "{:?}", result.violations);
 }
 
 #[live]

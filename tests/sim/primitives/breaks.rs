@@ -1,5 +1,7 @@
 //! What an operator's break does to a read-write lock.
 
+use std::assert_matches;
+
 use redfence::primitives::WriteGuard;
 use redfence::{AcquireError, LostReason};
 
@@ -27,10 +29,7 @@ fn a_broken_writer_cannot_downgrade() {
     let writer = write(&mut harness, &new);
     assert!(broken.is_held());
     let error = harness.call(&old, async |_| broken.downgrade().await.unwrap_err());
-    assert!(
-        matches!(error, AcquireError::LostWhileWaiting { reason: LostReason::QuorumGone, .. }),
-        "{error}"
-    );
+    assert_matches!(error, AcquireError::LostWhileWaiting { reason: LostReason::QuorumGone, .. });
     harness.run_for(SETTLE_TIME);
     assert_eq!(held_locks(&mut harness, &new), [writer.resource()]);
     harness.assert_safe();

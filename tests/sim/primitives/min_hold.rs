@@ -1,5 +1,6 @@
 //! `min_hold` keeps a lock after its work has ended.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
@@ -46,5 +47,5 @@ fn a_hold_that_no_ttl_can_store_is_refused() {
     let result = harness.call(&client, async |caller| {
         caller.locks.lock("job").min_hold(Duration::MAX).run(async |_| ()).await
     });
-    assert!(matches!(result, Err(RunError::Acquire(AcquireError::Config(ConfigError::OutOfRange { .. })))));
+    assert_matches!(result, Err(RunError::Acquire(AcquireError::Config(ConfigError::OutOfRange { .. }))));
 }

@@ -7,6 +7,7 @@ mod min_hold;
 mod rwlock;
 mod several;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::AcquireError;
@@ -34,10 +35,7 @@ fn held_locks(harness: &mut Harness, client: &Client) -> Vec<String> {
 
 #[track_caller]
 fn assert_contended<T: std::fmt::Debug>(result: &Result<T, AcquireError>, name: &str) {
-    assert!(
-        matches!(result, Err(AcquireError::Contended { resource: lock_name, .. }) if lock_name == name),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(AcquireError::Contended { resource: lock_name, .. }) if lock_name == name);
 }
 
 #[test]

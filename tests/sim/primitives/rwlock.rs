@@ -1,5 +1,6 @@
 //! The read-write lock: order, fencing, failures and round trips.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -89,7 +90,7 @@ fn an_outage_at_any_step_of_a_writer_is_not_reported_as_a_loss() {
         harness.run_for(TTL / 50 * step);
         (0..2).for_each(|node| harness.world.crash(Host::Node(node)));
         let result = harness.finish(&writing);
-        assert!(matches!(result, Ok(_) | Err(AcquireError::NoQuorum { .. })), "{step}: {result:?}");
+        assert_matches!(result, Ok(_) | Err(AcquireError::NoQuorum { .. }), "{step}: {result:?}");
         result.is_ok()
     };
     assert!((0..50).position(is_admitted) > Some(2));
@@ -155,7 +156,7 @@ fn a_downgrade_does_not_admit_a_waiting_writer() {
     let guard = harness.finish(&writing);
     harness.run_for(TTL);
     let error = harness.call(&two, async |_| guard.downgrade().await.unwrap_err());
-    assert!(matches!(error, AcquireError::LostWhileWaiting { .. }), "{error}");
+    assert_matches!(error, AcquireError::LostWhileWaiting { .. });
     harness.assert_safe();
 }
 
@@ -233,14 +234,14 @@ fn readers_fence_out_an_earlier_writer_but_not_each_other() {
         for reader in readers.iter().chain(readers.iter().rev()) {
             store.read("key", reader.barrier()).await.unwrap();
             let read = store.read("key", reader.fence().as_ref()).await.unwrap();
-            assert!(matches!(read, Read::Missing { .. }), "{read:?}");
+            assert_matches!(read, Read::Missing { .. });
         }
         let written = store.write("key", Change::set(b"late").under(&late)).await.unwrap();
-        assert!(matches!(written, Written::Fenced { .. }), "{written:?}");
+        assert_matches!(written, Written::Fenced { .. });
         drop(readers);
         let next = locks.write(LOCK_NAME).await.unwrap();
         let written = store.write("key", Change::set(b"new").under(&next.fence().unwrap())).await.unwrap();
-        assert!(matches!(written, Written::Applied { .. }), "{written:?}");
+        assert_matches!(written, Written::Applied { .. });
     });
 }
 

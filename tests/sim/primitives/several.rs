@@ -1,5 +1,6 @@
 //! `lock_all`: deadlock avoidance, cancellation, and the loss of one of the locks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
@@ -92,10 +93,7 @@ fn losing_an_earlier_lock_fails_the_whole_at_once() {
         harness.run_for(SETTLE_TIME);
         break_lock(&mut harness, &other, "a");
         let error = harness.finish(&call).unwrap_err();
-        assert!(
-            matches!(&error, AcquireError::LostWhileWaiting { resource: lock_name, .. } if lock_name == "a"),
-            "{error}"
-        );
+        assert_matches!(&error, AcquireError::LostWhileWaiting { resource: lock_name, .. } if lock_name == "a");
         assert_eq!(held_locks(&mut harness, &client), ["c"]);
     }
 }
@@ -113,10 +111,7 @@ fn a_lock_that_was_broken_during_the_wait_is_not_granted() {
         harness.run_for(SETTLE_TIME);
         drop(last);
         let error = harness.finish(&call).unwrap_err();
-        assert!(
-            matches!(&error, AcquireError::LostWhileWaiting { resource: lock_name, .. } if lock_name == "a"),
-            "{error}"
-        );
+        assert_matches!(&error, AcquireError::LostWhileWaiting { resource: lock_name, .. } if lock_name == "a");
     }
 }
 
@@ -133,12 +128,10 @@ fn losing_one_lock_stops_the_work_and_the_extension() {
     harness.run_for(TTL * 2);
     assert!(whole.is_held() && whole.remaining() <= guard.remaining() && whole.token().is_none());
     ["b", "d"].into_iter().for_each(|name| break_lock(&mut harness, &other, name));
-    assert!(
-        matches!(harness.finish(&call), Err(RunError::Lost { resource: lock_name, .. }) if lock_name == "b")
-    );
+    assert_matches!(harness.finish(&call), Err(RunError::Lost { resource: lock_name, .. }) if lock_name == "b");
     harness.call(&client, async move |_| {
         assert_eq!(guard.lost().await.0.resource(), "d");
-        assert!(matches!(guard.extend(TTL).await, Err(ExtendError::Lost(_))));
+        assert_matches!(guard.extend(TTL).await, Err(ExtendError::Lost(_)));
         assert_eq!(whole.lost().await, guard.lost().await.1);
         assert!(!guard.is_held() && guard.remaining().is_zero());
     });
@@ -187,7 +180,7 @@ fn invalid_names_are_refused_before_any_wait() {
     harness.call(&client, async |caller| {
         assert_eq!(caller.locks.lock_all([""; 0]).await.unwrap_err(), ConfigError::NoResources.into());
         let error = caller.locks.lock_all(["a", &"b".repeat(2_000)]).await.unwrap_err();
-        assert!(matches!(error, AcquireError::Config(ConfigError::LongResource { .. })));
+        assert_matches!(error, AcquireError::Config(ConfigError::LongResource { .. }));
     });
 }
 

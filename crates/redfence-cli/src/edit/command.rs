@@ -1,6 +1,5 @@
 //! Runs the command, feeds it and collects its output.
 
-use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
@@ -70,7 +69,7 @@ pub(super) async fn run(args: &EditArgs, lock_name: &str, input: &[u8]) -> Resul
 }
 
 /// Closes the pipe after the last byte, and returns only an error.
-async fn feed(writer: io::PipeWriter, unsent: &mut &[u8]) -> io::Result<Infallible> {
+async fn feed(writer: io::PipeWriter, unsent: &mut &[u8]) -> io::Result<!> {
     let mut sender = Sender::from_owned_fd(writer.into())?;
     sender.write_all_buf(unsent).await?;
     drop(sender);

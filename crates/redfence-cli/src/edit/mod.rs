@@ -7,7 +7,6 @@ mod filter;
 mod in_place;
 
 use std::cell::Cell;
-use std::convert::Infallible;
 
 use redfence::files::{self, FileError};
 use redfence::{AcquireError, DistributedLock};
@@ -95,7 +94,7 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
 }
 
 /// Also without a terminal, since the caller may be an agent that holds the lock itself.
-async fn explain_wait(locks: &DistributedLock, lock_name: &str, is_waiting: &Cell<bool>) -> Infallible {
+async fn explain_wait(locks: &DistributedLock, lock_name: &str, is_waiting: &Cell<bool>) -> ! {
     while is_waiting.get() {
         tokio::time::sleep(NOTICE_DELAY).await;
         if is_waiting.get()

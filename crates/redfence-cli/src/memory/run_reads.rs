@@ -141,6 +141,8 @@ fn unusable(error: io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -154,6 +156,6 @@ mod tests {
                 scope.spawn(|| (0..50).for_each(|_| advance()));
             }
         });
-        assert!(matches!(reads.version("k"), Ok(Some(400))));
+        assert_matches!(reads.version("k"), Ok(Some(400)));
     }
 }

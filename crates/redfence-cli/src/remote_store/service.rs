@@ -1,10 +1,11 @@
 //! Executes the clients' store and embedding requests in the shared server.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use redfence::lock::{ByteStream, ConnectFuture, Connector};
 use redfence::memory::{BackendId, Fetch, Operation, SourceState, Store, StoreError};
+use redfence::sync::Mutex;
 use redfence_server::{Delegate, EmbedFuture, Embedder};
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream};
@@ -42,7 +43,7 @@ impl StoreService {
     /// The service in use, after adding `new`. It changes only when its client has left and another's is
     /// connected.
     fn in_use(&self, new: Option<Registration>) -> Option<Registration> {
-        let mut all = self.registrations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.registrations.lock();
         all.extend(new);
         let previous = all.first().cloned();
         all.retain(|registration| registration.connection.strong_count() > 0);

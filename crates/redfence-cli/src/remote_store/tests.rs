@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,11 +57,11 @@ async fn the_store_conforms() {
 async fn only_a_commit_that_was_sent_is_unknown() {
     let folder = tempfile::tempdir().unwrap();
     let unsent = commit(folder.path(), Duration::from_millis(50)).await;
-    assert!(matches!(unsent, Err(StoreError::Unavailable { .. })));
+    assert_matches!(unsent, Err(StoreError::Unavailable { .. }));
     let listener = listen(folder.path(), OLDEST_SERVER);
     let crash = async { BufReader::new(listener.accept().await.unwrap().0).lines().next_line().await };
     let (sent, _) = tokio::join!(commit(folder.path(), REQUEST_TIMEOUT), crash);
-    assert!(matches!(sent, Err(StoreError::Unknown { .. })));
+    assert_matches!(sent, Err(StoreError::Unknown { .. }));
 }
 
 #[tokio::test]

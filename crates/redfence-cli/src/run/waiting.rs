@@ -1,6 +1,5 @@
 //! Explains a wait for the lock, and refuses one that cannot end.
 
-use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::output::{NOTICE_DELAY, note};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs beside the acquisition. Without a terminal only an outage is reported, because cron mails all output.
-pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallible {
+pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> ! {
     let lock_name = &args.resource;
     tokio::time::sleep(NOTICE_DELAY).await;
     if std::io::stderr().is_terminal() {

@@ -1,12 +1,13 @@
 //! The lock node of `--data-dir`, which is reloaded from its log after a write to that log has failed.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redfence::lock::{ConnectFuture, Connector};
 use redfence::node::{EmbeddedNode, NodeOptions};
+use redfence::sync::Mutex;
 use redfence_server::serve::DeferringNode;
 
 use crate::embedded;
@@ -52,11 +53,11 @@ impl DurableNode {
     }
 
     fn get(&self) -> io::Result<EmbeddedNode> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone().map_err(io::Error::other)
+        self.current.lock().clone().map_err(io::Error::other)
     }
 
     fn set(&self, node: Result<EmbeddedNode, String>) {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = node;
+        *self.current.lock() = node;
     }
 }
 

@@ -85,7 +85,8 @@ pub(super) fn has_clients(directory: &Path) -> bool {
     open_reader(&directory.join(CLIENTS)).is_ok_and(has_writers)
 }
 
-pub(super) fn try_lock(file: &File, operation: FlockOperation) -> io::Result<bool> {
+/// For the guard, whose lock changes between exclusive and shared. `File::try_lock` does not promise that.
+fn try_lock(file: &File, operation: FlockOperation) -> io::Result<bool> {
     match flock(file, operation) {
         Err(Errno::WOULDBLOCK) => Ok(false),
         locked => Ok(locked.map(|()| true)?),

@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use redfence::lock::clock::{Clock, SystemClock};
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::OFlags;
 use rustix::process::{Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
@@ -96,7 +96,11 @@ fn open_lock(handle: &ServerHandle) -> io::Result<File> {
 /// Opens and locks the server's lock file. Returns `None` if another process has locked it.
 fn try_lock(handle: &ServerHandle) -> io::Result<Option<File>> {
     let file = open_lock(handle)?;
-    Ok(files::try_lock(&file, FlockOperation::NonBlockingLockExclusive)?.then_some(file))
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(std::fs::TryLockError::WouldBlock) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Waits for the lock file in the kernel, and so usually gets it before the older clients. Those poll for it,
@@ -104,7 +108,11 @@ fn try_lock(handle: &ServerHandle) -> io::Result<Option<File>> {
 fn await_lock(handle: &ServerHandle) -> io::Result<JoinHandle<io::Result<File>>> {
     let file = open_lock(handle)?;
     Ok(tokio::task::spawn_blocking(move || {
-        rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive))?;
+        while let Err(error) = file.lock() {
+            if error.kind() != io::ErrorKind::Interrupted {
+                return Err(error);
+            }
+        }
         Ok(file)
     }))
 }

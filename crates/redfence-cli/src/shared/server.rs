@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redfence::lock::Connector;
 use redfence::memory::StoreUrl;
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::OFlags;
 use rustix::io::ioctl_fionbio;
 use tokio::net::{UnixListener, UnixStream};
 
@@ -58,7 +58,7 @@ impl SharedServer {
         crate::telemetry::before_each_event(move || drop(super::log::replace_if_full(&log_paths)));
         let lock_shared = |path| {
             let file = files::open_guard(path)?;
-            rustix::fs::flock(&file, FlockOperation::LockShared)?;
+            file.lock_shared()?;
             io::Result::Ok(file)
         };
         let guard = guard.map(lock_shared).transpose().map_err(|error| paths.file_error(error))?;

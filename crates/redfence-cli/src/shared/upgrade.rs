@@ -8,7 +8,6 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::fs::FlockOperation;
 use rustix::process::test_kill_process;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -108,7 +107,7 @@ pub(super) async fn wait_until_due(paths: &ServerPaths, settings: &Settings) -> 
 /// Locks the directory, so that only one process waits for its server. `None` if another has done so.
 pub(super) fn lock_directory(paths: &ServerPaths) -> Option<File> {
     let directory = File::open(&paths.directory).ok()?;
-    files::try_lock(&directory, FlockOperation::NonBlockingLockExclusive).ok()?.then_some(directory)
+    directory.try_lock().is_ok().then_some(directory)
 }
 
 async fn get_metrics(socket: &Path) -> Option<String> {

@@ -1,9 +1,10 @@
 //! The process-wide readiness state that `/readyz` reports at the address of `--metrics`.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use redfence::health::HealthCheck;
 use redfence::primitives::Term;
+use redfence::sync::Mutex;
 
 static HEALTH: OnceLock<HealthCheck> = OnceLock::new();
 static STATE: Mutex<State> = Mutex::new(State::Running);
@@ -25,11 +26,11 @@ pub(crate) fn start(health: HealthCheck, state: State) {
 }
 
 pub(crate) fn set(state: State) {
-    *STATE.lock().unwrap_or_else(PoisonError::into_inner) = state;
+    *STATE.lock() = state;
 }
 
 pub(super) async fn is_ready() -> bool {
-    let state = STATE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let state = STATE.lock().clone();
     match (state, HEALTH.get()) {
         (State::NotReady, _) => false,
         (State::Running, Some(health)) => health.check().await.is_ready(),

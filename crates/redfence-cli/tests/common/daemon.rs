@@ -239,5 +239,5 @@ impl Api {
 pub(crate) fn read_all(mut from: impl Read) -> String {
     let mut text = Vec::new();
     let _ = from.read_to_end(&mut text);
-    String::from_utf8_lossy(&text).into_owned()
+    String::from_utf8_lossy_owned(text)
 }

@@ -24,7 +24,7 @@ fn traced(endpoint: &str, arguments: &[&str]) -> Command {
 async fn run_to_exit(mut command: Command) -> (i32, String) {
     let output =
         tokio::task::spawn_blocking(move || command.output().expect("it runs")).await.expect("it ends");
-    (output.status.code().expect("an exit code"), String::from_utf8_lossy(&output.stderr).into_owned())
+    (output.status.code().expect("an exit code"), String::from_utf8_lossy_owned(output.stderr))
 }
 
 async fn cluster() -> (EmbeddedCluster, String) {

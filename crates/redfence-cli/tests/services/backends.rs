@@ -1,6 +1,7 @@
 //! The command line on etcd and ZooKeeper: one process acquires a lock, others inspect and release
 //! it.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::ops::Deref;
 use std::process::{Command, Stdio};
@@ -242,7 +243,7 @@ mod serve {
         let probe = || ureq::get(leases.replace("v1/leases", "readyz")).call();
         wait_until(DEADLINE, || probe().is_ok());
         store.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
-        assert!(matches!(probe(), Err(ureq::Error::StatusCode(503))));
+        assert_matches!(probe(), Err(ureq::Error::StatusCode(503)));
         store.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
         wait_until(DEADLINE, || probe().is_ok());
     }
@@ -264,10 +265,7 @@ mod serve {
             (start(&["--backend", backend_url]), start(&["--backend", backend_url]));
         let (id, _) = acquire(&first);
         ureq::delete(format!("{second}/{id}")).call().expect("a release");
-        assert!(matches!(
-            ureq::get(format!("{first}/{id}/events")).call(),
-            Err(ureq::Error::StatusCode(410))
-        ));
+        assert_matches!(ureq::get(format!("{first}/{id}/events")).call(), Err(ureq::Error::StatusCode(410)));
         let mut metrics = ureq::get(first.replace("v1/leases", "metrics")).call().expect("metrics");
         let metrics = metrics.body_mut().read_to_string().expect("text");
         let counts_a_loss =
@@ -278,7 +276,7 @@ mod serve {
         heartbeat(&second, &id).expect("an extension");
         heartbeat(&first, &id).expect("an extension");
         ureq::delete(format!("{second}/{id}")).call().expect("a release");
-        assert!(matches!(heartbeat(&first, &id), Err(ureq::Error::StatusCode(410))));
+        assert_matches!(heartbeat(&first, &id), Err(ureq::Error::StatusCode(410)));
         acquire(&first);
     }
 

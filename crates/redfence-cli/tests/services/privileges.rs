@@ -1,5 +1,6 @@
 //! `memory upgrade` and `doctor` on a PostgreSQL store whose roles are restricted.
 
+use std::assert_matches;
 use std::path::Path;
 
 use redfence::FencingToken;
@@ -109,7 +110,7 @@ impl Database {
             let fence =
                 Fence::new(backend.clone(), FencingToken::from_wire(5)).for_lock(&format!("{role}/{order}"));
             let written = store.write("orders", Change::set(b"x").under(&fence)).await;
-            assert!(matches!(written, Ok(Written::Applied { .. })), "{order}: {written:?}");
+            assert_matches!(written, Ok(Written::Applied { .. }), "{order}: {written:?}");
         }
     }
 }

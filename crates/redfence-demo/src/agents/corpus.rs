@@ -179,6 +179,8 @@ fn document(number: u32) -> Document {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn error_of(lines: &str) -> String {
@@ -193,7 +195,7 @@ mod tests {
         assert_eq!((keys.len(), texts.len()), (300, 300));
         assert_eq!(corpus, Corpus::generated(300, DEFAULT_QUERY).unwrap());
         for invalid in [0, MAX_DOCUMENTS + 1] {
-            assert!(matches!(Corpus::generated(invalid, ""), Err(AgentsError::OutOfRange(_))));
+            assert_matches!(Corpus::generated(invalid, ""), Err(AgentsError::OutOfRange(_)));
         }
     }
 

@@ -223,7 +223,7 @@ fn topic_key(topic: &str) -> String {
 }
 
 fn without_prefix(key: &str, prefix: &str) -> String {
-    key.strip_prefix(prefix).unwrap_or(key).to_owned()
+    key.trim_prefix(prefix).to_owned()
 }
 
 fn parsed_list(value: Option<Vec<u8>>) -> Result<Vec<String>, serde_json::Error> {

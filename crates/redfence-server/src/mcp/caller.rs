@@ -6,8 +6,9 @@
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use redfence::sync::Mutex;
 use rmcp::model::{CallToolRequestParams, CallToolResult, ContentBlock, Tool};
 use serde_json::{Value, json};
 
@@ -79,7 +80,7 @@ impl RecentCalls {
         if result.is_error == Some(true) {
             return;
         }
-        let mut recent_calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent_calls = self.0.lock();
         if recent_calls.contains(&digest) {
             result.content.push(ContentBlock::text(REPEATED_CALL_WARNING));
         } else {

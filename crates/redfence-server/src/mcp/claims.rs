@@ -1,10 +1,11 @@
 //! The claims that the server renews for one session.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::memory::recipes::ClaimGuard;
+use redfence::sync::Mutex;
 use redfence::{Lease, LostReason};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -22,7 +23,7 @@ struct GuardSlot(Arc<Mutex<Option<ClaimGuard>>>);
 
 impl GuardSlot {
     fn take(&self) -> Option<ClaimGuard> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 
     /// Leaves the claim to expire.

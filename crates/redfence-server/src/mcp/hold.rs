@@ -1,9 +1,10 @@
 //! How long the server keeps a lock or a claim for a model that may have forgotten it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
+use redfence::sync::Mutex;
 use redfence::{Lease, LostReason, Timestamp};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -65,7 +66,7 @@ impl HoldDeadline {
     }
 
     fn until(&self) -> MutexGuard<'_, Timestamp> {
-        self.until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.until.lock()
     }
 }
 

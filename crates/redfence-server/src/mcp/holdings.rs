@@ -1,10 +1,11 @@
 //! The locks and claims of one session, and what becomes of them at its end.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use redfence::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::claims::HeldClaims;
@@ -24,11 +25,11 @@ pub(crate) struct Holdings {
 
 impl Holdings {
     pub(super) fn locks(&self) -> MutexGuard<'_, HeldLocks> {
-        self.locks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.locks.lock()
     }
 
     pub(super) fn claims(&self) -> MutexGuard<'_, HeldClaims> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claims.lock()
     }
 
     /// Returns whether this is the session's first call of a tool.

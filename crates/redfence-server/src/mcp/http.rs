@@ -1,7 +1,7 @@
 //! Serves the MCP tools to many clients over HTTP.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method};
 use axum::response::{IntoResponse, Response};
 use redfence::lock::DEFAULT_TTL;
+use redfence::sync::Mutex;
 use rmcp::RoleServer;
 use rmcp::service::RequestContext;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
@@ -60,13 +61,13 @@ impl UsedSessions {
         else {
             return;
         };
-        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = self.0.lock();
         sessions.retain(|_, holdings| holdings.strong_count() > 0);
         sessions.insert(id.clone(), Arc::downgrade(holdings));
     }
 
     fn take(&self, id: &HeaderValue) -> Option<Arc<Holdings>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id)?.upgrade()
+        self.0.lock().remove(id)?.upgrade()
     }
 }
 

@@ -85,7 +85,7 @@ impl Transport<RoleServer> for Stdio {
             }
             self.read_line().await?;
             let line = std::mem::take(&mut self.line);
-            let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line);
+            let line = line.trim_prefix(BYTE_ORDER_MARK);
             let answer = if std::mem::take(&mut self.is_oversized) {
                 answer_oversized(&format!("more than {MAX_MESSAGE_BYTES} bytes"), line)
             } else if has_too_many_elements(line) {

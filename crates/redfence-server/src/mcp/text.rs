@@ -16,7 +16,7 @@ pub(super) fn json_error(text: &str) -> Option<serde_json::Error> {
 
 /// Python reads JSON with a byte order mark, which Windows programs write.
 fn without_mark(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text)
+    text.trim_prefix('\u{feff}')
 }
 
 /// What a valid JSON document is, if it is a list or an object.

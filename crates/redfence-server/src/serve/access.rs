@@ -1,10 +1,11 @@
 //! Authenticates clients by bearer token or by their user, and checks the `Host` and `Origin` headers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::{HeaderMap, StatusCode, header, request::Parts};
+use redfence::sync::RwLock;
 use subtle::ConstantTimeEq;
 
 use super::connections::Connection;
@@ -43,7 +44,7 @@ impl Access {
     /// Admits exactly these clients from now on.
     pub(super) fn replace(&self, entries: Vec<ClientConfig>) {
         let Some(table) = &self.0 else { return };
-        let TokenTable { tokens, clients } = &mut *table.write().unwrap_or_else(PoisonError::into_inner);
+        let TokenTable { tokens, clients } = &mut *table.write();
         let names: BTreeSet<_> = entries.iter().map(|entry| &entry.name).collect();
         for (_, removed) in clients.iter().filter(|(name, _)| !names.contains(name)) {
             removed.grant(String::new(), BTreeSet::new());
@@ -73,7 +74,7 @@ impl Access {
             return Err(unauthorized("send the header Authorization: Bearer TOKEN"));
         }
         // Compare every token, in constant time, so that timing reveals nothing about any of them.
-        let table = table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = table.read();
         let mut found = None;
         for (known, client) in &table.tokens {
             if bool::from(known.as_bytes().ct_eq(token.trim_ascii())) {

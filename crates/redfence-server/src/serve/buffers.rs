@@ -254,7 +254,6 @@ fn stalled() -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use futures_util::stream;
 
@@ -264,7 +263,7 @@ mod tests {
     async fn upload(chunks: Vec<(u64, usize)>) -> Result<(), Problem> {
         let chunks = stream::iter(chunks).then(|(pause, size)| async move {
             tokio::time::sleep(Duration::from_secs(pause)).await;
-            Ok::<_, Infallible>(vec![0_u8; size])
+            Ok::<_, !>(vec![0_u8; size])
         });
         let (buffers, request) = (BufferBudget::new(1 << 20), Request::new(Body::from_stream(chunks)));
         let received = buffers.receive(request, 1 << 20, Format::Raw).await.map(drop);

@@ -4,11 +4,12 @@
 //! end of the queue every time. The unfinished future is therefore parked until the waiter's next request.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redfence::lock::error::AcquireError;
+use redfence::sync::Mutex;
 
 use super::lease::{ClientLease, ClientLeases};
 use crate::service::leases::LeaseOptions;
@@ -57,7 +58,7 @@ impl ParkedAcquisitions {
     }
 
     fn state(&self) -> MutexGuard<'_, ParkedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Like [`ClientLeases::acquire`], but continues the wait of this waiter's previous request.

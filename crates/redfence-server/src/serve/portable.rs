@@ -9,12 +9,13 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use redfence::lock::PortableLease;
 use redfence::memory::Fence;
+use redfence::sync::Mutex;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome, Timestamp};
 use redfence_proto::memory::lease_check;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -222,7 +223,7 @@ impl Registry {
     }
 
     fn entries(&self) -> MutexGuard<'_, RegistryEntries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

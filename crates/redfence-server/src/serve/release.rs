@@ -5,10 +5,11 @@
 //! `--max-leases`, because its ID cannot be verified yet.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::join;
+use redfence::sync::Mutex;
 use redfence::{Owner, ReleaseOutcome};
 use redfence_proto::wait::retry::Backoff;
 use tokio_util::sync::CancellationToken;
@@ -188,10 +189,10 @@ impl Releases {
     }
 
     fn unawaited(&self) -> MutexGuard<'_, HashMap<String, Unawaited>> {
-        self.unawaited.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unawaited.lock()
     }
 
     fn pending(&self) -> MutexGuard<'_, HashSet<Request>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }

@@ -2,8 +2,9 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use redfence::sync::RwLock;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
@@ -34,7 +35,7 @@ impl Certificate {
             key: self.key.clone(),
             why: error.to_string(),
         })?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(read));
+        *self.current.write() = Some(Arc::new(read));
         Ok(())
     }
 
@@ -62,7 +63,7 @@ impl Certificate {
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Clients and their access rights.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use redfence::sync::RwLock;
 use redfence_proto::primitives::rwlock::parse_reader;
 use redfence_proto::primitives::semaphore::{parse_permit, queue_name};
 use serde::Deserialize;
@@ -53,12 +54,12 @@ impl Client {
     /// Replaces the prefix and the rights.
     #[cfg(feature = "serve")]
     pub(crate) fn grant(&self, prefix: String, rights: BTreeSet<Right>) {
-        *self.grant.write().unwrap_or_else(PoisonError::into_inner) = Permissions { prefix, rights };
+        *self.grant.write() = Permissions { prefix, rights };
     }
 
     /// Fails unless the client has `right` for this name, and thus for all names that begin with it.
     pub(crate) fn require(&self, right: Right, name: &str) -> Result<(), Forbidden> {
-        let Permissions { prefix, rights } = &*self.grant.read().unwrap_or_else(PoisonError::into_inner);
+        let Permissions { prefix, rights } = &*self.grant.read();
         let implied = match right {
             Right::Spend => rights.contains(&Right::Write),
             Right::Results => rights.contains(&Right::Read),
@@ -88,7 +89,7 @@ impl Client {
 
     /// The prefix of the names for which this client has the right, if it has it.
     pub(crate) fn prefix_for(&self, right: Right) -> Option<String> {
-        let prefix = self.grant.read().unwrap_or_else(PoisonError::into_inner).prefix.clone();
+        let prefix = self.grant.read().prefix.clone();
         self.can(right, &prefix).then_some(prefix)
     }
 

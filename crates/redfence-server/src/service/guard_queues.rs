@@ -4,10 +4,11 @@
 //! work: a guarded write still expects its version.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
+use redfence::sync::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// How long another write waits, as when the nodes are slow to confirm a guard.
@@ -73,6 +74,6 @@ impl GuardQueues {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<String, Weak<Queue>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 }

@@ -1,10 +1,11 @@
 //! The labels of the updates that have inherited a lease at this server. The nodes still have their predecessor's.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use redfence::Owner;
 use redfence::lock::{Label, Overview};
+use redfence::sync::Mutex;
 
 /// By owner value, as an [`Overview`] shows it.
 #[derive(Default)]
@@ -32,6 +33,6 @@ impl Heirs {
     }
 
     fn labels(&self) -> MutexGuard<'_, HashMap<String, Label>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -7,13 +7,14 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::lock::error::ExtendError;
 use redfence::lock::{LockState, Overview};
 use redfence::memory::{Fence, new_operation};
+use redfence::sync::Mutex;
 use redfence::{Lease, LockGuard, LostReason, ReleaseOutcome, Timestamp};
 use redfence_proto::{Drift, Ttl};
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
@@ -113,7 +114,7 @@ impl LocalLeases {
     }
 
     fn held(&self) -> MutexGuard<'_, HashMap<String, Arc<LocalLease>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// Keeps a lock for a client until it releases it, sends no more heartbeats, or has held it for as

@@ -4,10 +4,11 @@
 //! the reads, and a [`Write`](super::write::Write) states and advances them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use redfence::memory::recipes::Claim;
 use redfence::memory::{Entry, Read, SharedMemory, StoreError};
+use redfence::sync::Mutex;
 use redfence_proto::memory::read_version::{Rank, ReadVersion};
 
 use super::Service;
@@ -61,7 +62,7 @@ impl LockReads {
     }
 
     fn reads(&self) -> MutexGuard<'_, HashMap<String, ReadVersion>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

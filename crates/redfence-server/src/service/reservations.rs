@@ -4,11 +4,12 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::memory::{Entry, Fence, Fetch, Priority, Read, Store};
+use redfence::sync::Mutex;
 use redfence_proto::memory::priority::MAX_PERIOD;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -172,6 +173,6 @@ impl Reservations {
     }
 
     fn renewals(&self) -> MutexGuard<'_, HashMap<ReservationId, Renewal>> {
-        self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.renewals.lock()
     }
 }

@@ -3,7 +3,6 @@
 //! A turn begins with a read. It ends when the key is written, when its client gives it up, or after its time. A turn
 //! with a [`Priority`] also delays the updates of other processes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +45,7 @@ pub(crate) struct Turns {
     clock: Arc<dyn Clock>,
     entropy: SystemEntropy,
     /// By key. These updates have no lease to pass on.
-    pub(crate) queues: UpdateQueues<Infallible>,
+    pub(crate) queues: UpdateQueues<!>,
 }
 
 impl Turns {
@@ -151,7 +150,7 @@ impl Turns {
         key: &'a str,
         heir_of: Option<Arc<str>>,
         wait: Duration,
-    ) -> Option<Entry<'a, Infallible>> {
+    ) -> Option<Entry<'a, !>> {
         let entry = self.queues.join(key, heir_of);
         tokio::select! {
             biased;
@@ -160,7 +159,7 @@ impl Turns {
         }
     }
 
-    async fn wait_until_first(&self, entry: &Entry<'_, Infallible>, key: &str) {
+    async fn wait_until_first(&self, entry: &Entry<'_, !>, key: &str) {
         let mut pause = FIRST_PAUSE;
         loop {
             let left = match entry.position() {

@@ -4,10 +4,11 @@
 //! server follows the update's steps with an [`Update`] of its own, from which the queue decides what the next inherits.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
+use redfence::sync::Mutex;
 use redfence_proto::Timestamp;
 use redfence_proto::memory::update::queue::{Handover, Limits, Queue, Ticket, Wait};
 use redfence_proto::memory::update::{Bounds, Event, Step, Update};
@@ -305,7 +306,7 @@ impl<L> UpdateQueues<L> {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<String, KeyQueue<L>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 
     #[cfg(test)]

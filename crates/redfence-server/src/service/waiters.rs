@@ -4,12 +4,13 @@
 //! overview finds them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redfence::DistributedLock;
 use redfence::lock::clock::Clock;
 use redfence::lock::{Label, LockState, Overview};
+use redfence::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// A request is shown once it has waited this long, and the posted list changes at most this often.
@@ -129,7 +130,7 @@ impl Waiters {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

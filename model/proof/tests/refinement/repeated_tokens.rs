@@ -4,6 +4,8 @@
 //! Where a single safeguard of the production code prevents the repetition, a mutant without that safeguard
 //! must take a step that the rules forbid.
 
+use std::assert_matches;
+
 use redfence_proof::rules::Rules;
 use redfence_proto::mutant::{Mutant, Mutants};
 use redfence_proto::node::NodeState;
@@ -25,7 +27,7 @@ impl<'r> System<'r> {
         let mut system = Self::new(token_rules, mutants, nodes, 1);
         system.trusts_restarts = false;
         let outcome = system.run_whole_join()?;
-        assert!(matches!(outcome, JoinOutcome::Started { .. }), "{outcome}");
+        assert_matches!(outcome, JoinOutcome::Started { .. });
         Ok(system)
     }
 
@@ -67,7 +69,7 @@ fn back_from_an_old_snapshot(mutants: Mutants) -> Result<(), String> {
     assert!(system.restart_from(0, snapshot)?);
     assert_eq!(system.acquire(&[0, 2])?, None, "node 0 does not vote");
     system.evict_all_keys()?;
-    assert!(matches!(system.run_whole_join()?, JoinOutcome::Joined { .. }));
+    assert_matches!(system.run_whole_join()?, JoinOutcome::Joined { .. });
     let c = system.acquire(&[0, 2])?.expect("it votes again");
     assert!(c > a, "{c} after {a}");
     Ok(())
@@ -95,7 +97,7 @@ fn evicted_counters(mutants: Mutants) -> Result<(), String> {
     system.evict_all_keys()?;
     assert_eq!(system.acquire(&[0, 2])?, None, "node 0 does not vote");
     system.evict_all_keys()?;
-    assert!(matches!(system.run_whole_join()?, JoinOutcome::Joined { .. }));
+    assert_matches!(system.run_whole_join()?, JoinOutcome::Joined { .. });
     let c = system.acquire(&[0, 2])?.expect("it votes again");
     assert!(c > a, "{c} after {a}");
     Ok(())
@@ -121,7 +123,7 @@ fn an_admission_replaces_a_lower_counter_from_an_old_dump() {
     }
     assert!(system.restart_from(0, low).unwrap());
     assert!(system.nodes[0].state.counter < last);
-    assert!(matches!(system.run_whole_join().unwrap(), JoinOutcome::Joined { .. }));
+    assert_matches!(system.run_whole_join().unwrap(), JoinOutcome::Joined { .. });
     assert!(system.nodes[0].state.counter > last, "{:?} after {last}", system.nodes[0]);
     let next = system.acquire(&[0, 2]).unwrap().expect("it votes again");
     assert!(next > last, "{next} after {last}");
@@ -156,7 +158,7 @@ fn late_raise(mutants: Mutants) -> Result<(), String> {
     let a = system.begin(TTL, 0)?;
     assert_eq!(system.deliver_attempt(a, &[0])?, None);
     system.wipe(0)?;
-    assert!(matches!(system.run_whole_join()?, JoinOutcome::Joined { .. }));
+    assert_matches!(system.run_whole_join()?, JoinOutcome::Joined { .. });
     let b = system.acquire(&[0, 3, 4])?.expect("three nodes agree");
 
     let epoch = system.nodes[1].state.record.epoch;

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -57,7 +59,7 @@ fn an_expected_version_prevents_a_second_write_after_the_operation_id_is_forgott
     }
     assert!(!counter.has_applied(Operation(0)) && counter.has_applied(Operation(1)));
     let late = counter.compare_and_set(0, 1, Operation(0));
-    assert!(matches!(late, Written::Conflict { .. }), "{late:?}");
+    assert_matches!(late, Written::Conflict { .. });
 }
 
 #[test]

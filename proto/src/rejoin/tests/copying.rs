@@ -1,5 +1,7 @@
 //! What a run copies, and what it does when a node fails meanwhile.
 
+use std::assert_matches;
+
 use super::*;
 use crate::rejoin::Kind;
 use crate::values::Ending;
@@ -144,7 +146,7 @@ fn a_tombstone_at_any_node_drops_the_key_and_reaches_the_target() {
         assert_eq!(cluster.lock(2), None);
         assert_eq!(cluster.nodes[2].tombstones[&A], (Ending::Broken, 900));
         assert_eq!(cluster.grant(2, A, 9), Reply::Tombstone);
-        assert!(matches!(cluster.grant(2, B, 9), Reply::Vote(_)));
+        assert_matches!(cluster.grant(2, B, 9), Reply::Vote(_));
     }
 }
 
@@ -252,7 +254,7 @@ fn a_bootstrap_gives_every_node_the_longest_key_of_any() {
     cluster.nodes[1].tombstones.insert(B, (Ending::Released, 900));
     cluster.nodes[3].state.lock = Some((B, 800));
     cluster.restart_all();
-    assert!(matches!(cluster.run(), JoinOutcome::Started { .. }));
+    assert_matches!(cluster.run(), JoinOutcome::Started { .. });
     for node in &cluster.nodes {
         assert_eq!((node.state.lock, node.tombstones[&B]), (Some((A, 500)), (Ending::Released, 900)));
     }
@@ -267,7 +269,7 @@ fn a_bootstrap_admits_nobody_unless_it_has_read_every_node() {
             cluster.down = set(&[0]);
         }
     });
-    assert!(matches!(outcome, JoinOutcome::Stopped { .. }), "{outcome}");
+    assert_matches!(outcome, JoinOutcome::Stopped { .. });
     assert!((0..3).all(|node| cluster.epoch(node).is_none()));
 }
 
@@ -276,6 +278,6 @@ fn a_single_node_keeps_its_entries_unread() {
     let mut cluster = Cluster::voting(1);
     cluster.grant(0, A, 500);
     cluster.restart_all();
-    assert!(matches!(cluster.run(), JoinOutcome::Started { .. }));
+    assert_matches!(cluster.run(), JoinOutcome::Started { .. });
     assert_eq!((cluster.lock(0), cluster.reads(0), cluster.nodes[0].quarantine), (Some((A, 500)), 0, 500));
 }

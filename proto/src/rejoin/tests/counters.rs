@@ -1,5 +1,7 @@
 //! Where the counters of a rejoined node start.
 
+use std::assert_matches;
+
 use super::{A, Cluster, JoinOutcome, Operation, ttl};
 
 #[test]
@@ -10,6 +12,6 @@ fn the_floor_exceeds_the_largest_counter_whichever_node_has_it() {
         cluster.perform(node, Operation::Acquire { owner: A, ttl: ttl(100), hint: COUNTER });
         cluster.wipe(2);
         let outcome = cluster.run();
-        assert!(matches!(outcome, JoinOutcome::Joined { floor, .. } if floor > COUNTER), "{node}: {outcome}");
+        assert_matches!(outcome, JoinOutcome::Joined { floor, .. } if floor > COUNTER, "{node}: {outcome}");
     }
 }

@@ -8,6 +8,8 @@ mod pump;
 mod quarantine;
 mod roster;
 
+use std::assert_matches;
+
 use core::time::Duration;
 
 use super::{Command, DEFAULT_CAP, History, Response, Server, Settings, Survey};
@@ -180,5 +182,5 @@ impl Cluster {
 
 #[track_caller]
 fn assert_admitted(outcome: JoinOutcome, nodes: &[usize]) {
-    assert!(matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted == set(nodes)), "{outcome}");
+    assert_matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted == set(nodes));
 }

@@ -1,5 +1,7 @@
 //! The time after a bootstrap in which no new lock is granted.
 
+use std::assert_matches;
+
 use super::*;
 use crate::rejoin::Availability;
 
@@ -13,7 +15,7 @@ fn bootstrapped(ttl_ms: u64) -> Cluster {
     cluster.grant(0, A, ttl_ms);
     cluster.grant(1, A, ttl_ms);
     cluster.restart_all();
-    assert!(matches!(cluster.run(), JoinOutcome::Started { .. }));
+    assert_matches!(cluster.run(), JoinOutcome::Started { .. });
     cluster
 }
 
@@ -46,8 +48,8 @@ fn a_quarantine_refuses_new_locks_but_serves_holders() {
     let mut cluster = bootstrapped(2_000);
     cluster.nodes[2].state.expire();
     assert_eq!(cluster.grant(2, B, 9), Reply::NoVote);
-    assert!(matches!(cluster.perform(0, Operation::Renew { owner: A, ttl: ttl(9) }), Reply::Held { .. }));
-    assert!(matches!(cluster.perform(2, Operation::Restore { owner: A, ttl: ttl(9) }), Reply::Vote(_)));
+    assert_matches!(cluster.perform(0, Operation::Renew { owner: A, ttl: ttl(9) }), Reply::Held { .. });
+    assert_matches!(cluster.perform(2, Operation::Restore { owner: A, ttl: ttl(9) }), Reply::Vote(_));
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn the_next_rejoin_waits_out_the_quarantine_and_changes_nothing() {
     assert_eq!(cluster.survey().availability(), Availability::Recovering(Duration::from_millis(1_200)));
     assert_eq!((cluster.run(), cluster.now), (JoinOutcome::NotNeeded, Timestamp::from_millis(1_200)));
     assert!((0..3).all(|node| cluster.only_probed(node)));
-    assert!(matches!(cluster.grant(2, B, 9), Reply::Vote(_)));
+    assert_matches!(cluster.grant(2, B, 9), Reply::Vote(_));
 }
 
 /// The milliseconds until empty nodes are claimed, if a roll call reaches a holder for this long.

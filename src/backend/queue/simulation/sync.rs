@@ -1,12 +1,14 @@
 //! Synchronization between the tasks of a simulation.
 
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use tokio::sync::Notify;
 
+use crate::sync::Mutex;
+
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// A value that tasks can wait for. Unlike tokio's `watch`, it wakes them in order, which keeps a run

@@ -164,7 +164,7 @@ async fn read_locks(node: &Node, prefix: &str, keys: &[String], found: &mut Foun
         let remaining = u64::try_from(ttl_ms).ok().map(Duration::from_millis);
         let label = text(&label).and_then(Label::read);
         let name = layout.namespace.lock_name(&key).unwrap_or(&key);
-        let lock_name = name.strip_prefix(prefix).unwrap_or(name).to_owned();
+        let lock_name = name.trim_prefix(prefix).to_owned();
         found.insert(lock_name, Inspection { holder: Some(owner), remaining, label, ..Inspection::free() });
     }
     Ok(())

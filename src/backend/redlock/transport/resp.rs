@@ -74,6 +74,8 @@ fn push(mut data: Vec<Value>) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -98,7 +100,7 @@ mod tests {
     fn malformed_replies_are_errors() {
         for text in ["HTTP", ":x|", "$1|abc|", "~-1|", ">0|", "#x|", &"*1|".repeat(100)] {
             let text = text.replace('|', "\r\n");
-            assert!(matches!(parse(&mut text.as_bytes()), Err(Unparsed::Invalid(_))), "{text}");
+            assert_matches!(parse(&mut text.as_bytes()), Err(Unparsed::Invalid(_)), "{text}");
         }
     }
 }

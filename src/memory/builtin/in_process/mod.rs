@@ -5,7 +5,7 @@ mod marks;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use async_trait::async_trait;
 use redfence_proto::memory::fencing::Needed;
@@ -23,6 +23,7 @@ use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     REMEMBERED, Read, Store, StoreError, Written, checked_key,
 };
+use crate::sync::Mutex;
 
 /// A store in this process's memory, without persistence. Clones share the same values.
 #[derive(Clone, Default)]
@@ -98,7 +99,7 @@ struct AppliedWrite {
 
 impl InProcessStore {
     fn state(&self) -> MutexGuard<'_, InProcessTables> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,7 +3,6 @@
 //! The column has no dimension, so the index is on a cast and covers only the rows of one dimension.
 //! It therefore needs no new schema, and no write can fail because of it.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::columns::get;
@@ -15,6 +14,7 @@ use crate::memory::store::fault::ErrorClass;
 use crate::memory::store::search::index::VectorIndex;
 use crate::memory::{Finding, StoreError};
 use crate::proto::Timestamp;
+use crate::sync::Mutex;
 
 const INDEX_NAME: &str = "redfence_embedding_hnsw";
 
@@ -45,17 +45,17 @@ pub(super) struct IndexCache {
 
 impl IndexCache {
     pub(super) async fn get(&self, transport: &Transport) -> Result<Option<Hnsw>, StoreError> {
-        let known = *self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.latest.lock();
         if let Some((_, index)) = known.filter(|(at, _)| self.clock.now().since(*at) < CACHE_TTL) {
             return Ok(index);
         }
         let index = find(transport).await?.into_iter().find(|found| found.is_valid).map(|found| found.index);
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((self.clock.now(), index));
+        *self.latest.lock() = Some((self.clock.now(), index));
         Ok(index)
     }
 
     pub(super) fn clear(&self) {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.latest.lock() = None;
     }
 }
 

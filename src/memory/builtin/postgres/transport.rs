@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use deadpool::managed::Object;
@@ -22,6 +22,7 @@ use crate::net::connect::RoundTrip;
 use crate::net::postgres::{
     self, ConnectError, Connector, InUse, Pool, Session, is_rollback, run_to_completion,
 };
+use crate::sync::Mutex;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -309,7 +310,7 @@ impl Transport {
         let mut keys = keys[..keys.len().min(MAX_LIMITED_KEYS)].to_vec();
         keys.sort_unstable();
         keys.dedup();
-        let mut key_semaphores = self.key_semaphores.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut key_semaphores = self.key_semaphores.lock();
         key_semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
         let semaphore = |key: &str| {
             key_semaphores.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {

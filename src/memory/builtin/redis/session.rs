@@ -89,7 +89,7 @@ impl Dial for Dialer {
             let flag = Arc::clone(&disconnected);
             let on_push = move |push: PushInfo| {
                 flag.fetch_or(push.kind == PushKind::Disconnection, Ordering::AcqRel);
-                Ok::<(), std::convert::Infallible>(())
+                Ok::<(), !>(())
             };
             let config = AsyncConnectionConfig::new().set_push_sender(on_push);
             let server = access.connect(target, &primary.address, &login, config).await?;

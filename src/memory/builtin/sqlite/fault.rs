@@ -118,6 +118,8 @@ fn classify_io(kind: io::ErrorKind) -> ErrorClass {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn failure(code: i32) -> rusqlite::Error {
@@ -173,11 +175,11 @@ mod tests {
     fn a_failed_commit_has_an_unknown_outcome_unless_it_was_busy() {
         for code in [ffi::SQLITE_IOERR, ffi::SQLITE_FULL, ffi::SQLITE_CORRUPT] {
             let error = JobError::Commit(failure(code)).into_store_error("store");
-            assert!(matches!(error, StoreError::Unknown { .. }), "{error:?}");
+            assert_matches!(error, StoreError::Unknown { .. });
         }
         // A commit that fails as busy is rolled back.
         let error = JobError::Commit(failure(ffi::SQLITE_BUSY)).into_store_error("store");
-        assert!(matches!(error, StoreError::Unavailable { .. }), "{error:?}");
+        assert_matches!(error, StoreError::Unavailable { .. });
     }
 
     #[test]
@@ -185,7 +187,7 @@ mod tests {
         let fault = open_error(Path::new("m"), "sqlite:m", failure(ffi::SQLITE_READONLY_DIRECTORY));
         let error = fault.into_store_error("sqlite:m");
         let text = error.with_causes();
-        assert!(matches!(error, StoreError::Denied { .. }), "{text}");
+        assert_matches!(error, StoreError::Denied { .. }, "{text}");
         assert!(text.contains("folder is read-only") && !text.contains("password"), "{text}");
     }
 

@@ -91,6 +91,7 @@ pub(super) fn in_transaction<T>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::{Arc, mpsc};
 
@@ -149,7 +150,7 @@ mod tests {
         let too_large_for_the_disk = "INSERT INTO t (n, data) VALUES (2, zeroblob(1000000))";
         for failing in [refused, too_large_for_the_disk] {
             let (replies, rows, _) = commit_all(&[FIRST, failing, LAST]);
-            assert!(matches!(replies[..], [Ok(()), Err(JobError::BeforeCommit(_)), Ok(())]), "{replies:?}");
+            assert_matches!(replies[..], [Ok(()), Err(JobError::BeforeCommit(_)), Ok(())], "{replies:?}");
             assert_eq!(rows, [1, 3]);
         }
     }

@@ -276,6 +276,8 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::super::InProcessStore;
     use super::*;
 
@@ -315,12 +317,12 @@ mod tests {
         budget.open(10).await.unwrap();
         let one = budget.reserve(6).await.unwrap();
         let error = budget.reserve(5).await.unwrap_err();
-        assert!(matches!(error, BudgetError::Exceeded { asked: 5, available: 4, limit: 10 }), "{error}");
+        assert_matches!(error, BudgetError::Exceeded { asked: 5, available: 4, limit: 10 });
         budget.settle(&one, 2).await.unwrap();
-        assert!(matches!(budget.settle(&one, 2).await, Err(BudgetError::Settled)));
+        assert_matches!(budget.settle(&one, 2).await, Err(BudgetError::Settled));
         let two = budget.reserve(8).await.unwrap();
         let error = budget.adjust(Adjustment::SettleAtMostReserved(two, 9)).await.unwrap_err();
-        assert!(matches!(error, BudgetError::AboveReservation { actual: 9, reserved: 8 }), "{error}");
+        assert_matches!(error, BudgetError::AboveReservation { actual: 9, reserved: 8 });
         assert_eq!(budget.account().await.unwrap().available(), 0);
     }
 
@@ -334,7 +336,7 @@ mod tests {
             for _ in 0..2 {
                 budget.idempotent(reservation.id()).settle(&reservation, 400).await.unwrap();
             }
-            assert!(matches!(budget.settle(&reservation, 400).await, Err(BudgetError::Settled)));
+            assert_matches!(budget.settle(&reservation, 400).await, Err(BudgetError::Settled));
         }
         let account = budget.account().await.unwrap();
         assert_eq!((calls, account.spent, account.reserved(), account.available()), (3, 1_200, 0, 0));
@@ -351,7 +353,7 @@ mod tests {
         let slow = budget.reserve(4).await.unwrap();
         assert_eq!(budget.settle_abandoned(Duration::from_secs(3600)).await.unwrap(), 0);
         assert_eq!(budget.settle_abandoned(Duration::ZERO).await.unwrap(), 4);
-        assert!(matches!(budget.settle(&slow, 1).await, Err(BudgetError::Settled)));
+        assert_matches!(budget.settle(&slow, 1).await, Err(BudgetError::Settled));
         let account = budget.account().await.unwrap();
         assert_eq!((account.spent, account.available()), (4, 6));
     }
@@ -359,10 +361,10 @@ mod tests {
     #[tokio::test]
     async fn a_missing_or_malformed_budget_is_reported_and_left_unchanged() {
         let budget = budget();
-        assert!(matches!(budget.reserve(1).await, Err(BudgetError::NotOpen)));
+        assert_matches!(budget.reserve(1).await, Err(BudgetError::NotOpen));
         let text = b"not a budget";
         budget.memory.store().write("budget", super::super::super::Change::set(text)).await.unwrap();
-        assert!(matches!(budget.open(5).await, Err(BudgetError::Form(_))));
+        assert_matches!(budget.open(5).await, Err(BudgetError::Form(_)));
         assert_eq!(budget.memory.get("budget").await.unwrap().as_deref(), Some(&text[..]));
     }
 }

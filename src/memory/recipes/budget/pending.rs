@@ -1,7 +1,7 @@
 //! The budget calls of this process that wait for the next group commit.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -14,6 +14,7 @@ use crate::memory::store::fault::with_causes;
 use crate::memory::{Store, StoreError, UpdateError};
 use crate::proto::Timestamp;
 use crate::shared_future::{Shared, WeakShared};
+use crate::sync::Mutex;
 
 /// The maximum number of calls in one transaction.
 const MAX_BATCH: usize = 128;
@@ -104,7 +105,7 @@ impl PendingCalls {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<String, CallQueue>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,8 +8,8 @@
 //! A migration can be interrupted, and several processes can run it at once.
 
 use std::collections::HashMap;
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 
 use futures_util::future::BoxFuture;
 
@@ -246,6 +246,6 @@ impl TaskQueue {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<String, Option<AmbiguousTasks>>> {
-        local(&self.memory).migrations.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        local(&self.memory).migrations.queues.lock()
     }
 }

@@ -430,6 +430,7 @@ impl TaskQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
 
     use super::super::super::InProcessStore;
@@ -480,11 +481,11 @@ mod tests {
         for refused in
             [queue.complete(&slow).await, queue.extend(&slow, LONG_TTL).await, queue.give_back(&slow).await]
         {
-            assert!(matches!(refused, Err(TaskError::Stale { number: 1, .. })), "{refused:?}");
+            assert_matches!(refused, Err(TaskError::Stale { number: 1, .. }));
         }
         queue.complete(&other).await.unwrap();
-        assert!(matches!(queue.complete(&other).await, Err(TaskError::Stale { .. })));
-        assert!(matches!(queue.complete(&slow).await, Err(TaskError::Stale { .. })));
+        assert_matches!(queue.complete(&other).await, Err(TaskError::Stale { .. }));
+        assert_matches!(queue.complete(&slow).await, Err(TaskError::Stale { .. }));
     }
 
     #[tokio::test]
@@ -495,7 +496,7 @@ mod tests {
         queue.extend(&slow, LONG_TTL).await.unwrap();
         assert!(queue.claim("other", LONG_TTL).await.unwrap().is_none());
         queue.give_back(&slow).await.unwrap();
-        assert!(matches!(queue.complete(&slow).await, Err(TaskError::Stale { .. })), "it was given back");
+        assert_matches!(queue.complete(&slow).await, Err(TaskError::Stale { .. }), "it was given back");
         assert_eq!(queue.claim("other", LONG_TTL).await.unwrap().unwrap().number, 2);
     }
 }

@@ -1,5 +1,7 @@
 //! A claim's writes and results state the versions that its memory has read.
 
+use std::assert_matches;
+
 use super::*;
 use crate::memory::{Expiry, Query, new_operation};
 
@@ -53,7 +55,7 @@ async fn a_result_states_a_read_through_any_memory_of_its_claim() {
     let queue = queue.idempotent("call");
     let results = [Put::set(KEY, b"result")];
     let refused = queue.complete_with(&claim, &results).await;
-    assert!(matches!(refused, Err(TaskError::Conflict { version: 2, .. })), "{refused:?}");
+    assert_matches!(refused, Err(TaskError::Conflict { version: 2, .. }));
     queue.fenced(&claim).get(KEY).await.unwrap();
     queue.complete_with(&claim, &results).await.unwrap();
     assert_eq!(queue.unread(&claim, vec![KEY.to_owned()]), [KEY], "the reads have ended with the claim");

@@ -1,6 +1,6 @@
 //! Renewed claims, writes under a claim, and delays. Time is virtual.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::future::{pending, ready};
 
 use tokio::time::{Instant, sleep};
@@ -45,9 +45,7 @@ async fn setup() -> (Arc<FaultyStore>, SharedMemory, TaskQueue) {
 }
 
 async fn append(memory: &SharedMemory, text: &str) -> Result<Updated, UpdateError> {
-    let work = |old: Option<Vec<u8>>| {
-        ready(Ok::<_, Infallible>([&old.unwrap_or_default(), text.as_bytes()].concat()))
-    };
+    let work = |old: Option<Vec<u8>>| ready(Ok::<_, !>([&old.unwrap_or_default(), text.as_bytes()].concat()));
     memory.update("index", Strategy::Optimistic, work).await
 }
 
@@ -85,7 +83,7 @@ async fn only_a_guard_renews_and_dropping_it_gives_the_task_back() {
     assert_eq!(queue.claim("other", TTL).await.unwrap(), None);
     sleep(TTL / 2).await;
     let dropped = queue.acquire("dropped", TTL).await.unwrap().unwrap();
-    assert!(matches!(queue.hold(kept, TTL).await, Err(TaskError::Stale { number: 2, .. })));
+    assert_matches!(queue.hold(kept, TTL).await, Err(TaskError::Stale { number: 2, .. }));
     drop(dropped);
     sleep(TTL / 60).await;
     assert_eq!(queue.claim("other", TTL).await.unwrap().unwrap().number, 4);
@@ -102,7 +100,7 @@ async fn an_outage_stops_the_work_before_the_task_is_free() {
 
     store.inject(Some(Fault::CrashAt(0)));
     let (stop, lost) = (guard.cancellation_token(), guard.run(pending::<()>()).await);
-    assert!(matches!(lost, Err(TaskError::Lost { reason: LostReason::Expired, .. })), "{lost:?}");
+    assert_matches!(lost, Err(TaskError::Lost { reason: LostReason::Expired, .. }));
     store.inject(None);
     assert!(stop.is_cancelled() && queue.claim("other", TTL).await.unwrap().is_none());
     guard.complete().await.unwrap();
@@ -114,11 +112,11 @@ async fn a_takeover_and_the_maximum_hold_are_signalled() {
     let first = queue.acquire("w", TTL).await.unwrap().unwrap();
     queue.give_back(first.claim()).await.unwrap();
     let second = queue.clone().max_hold(HOUR).acquire("stuck", TTL).await.unwrap().unwrap();
-    assert!(matches!(first.run(sleep(TTL / 2)).await, Err(TaskError::Stale { number: 1, .. })));
+    assert_matches!(first.run(sleep(TTL / 2)).await, Err(TaskError::Stale { number: 1, .. }));
     drop(first);
     second.run(sleep(HOUR - TTL)).await.unwrap();
     let lost = second.run(sleep(TTL)).await;
-    assert!(matches!(lost, Err(TaskError::Lost { reason: LostReason::MaxHold, .. })), "{lost:?}");
+    assert_matches!(lost, Err(TaskError::Lost { reason: LostReason::MaxHold, .. }));
     sleep(TTL).await;
     assert_eq!(queue.claim("other", TTL).await.unwrap().unwrap().number, 3);
 }
@@ -136,7 +134,7 @@ async fn a_repeated_acquire_confirms_its_claim_and_a_bad_ttl_claims_nothing() {
     assert_eq!(guard.keep().number, 1);
     sleep(TTL).await;
     queue.claim("other", TTL).await.unwrap().unwrap();
-    assert!(matches!(call.acquire("w", TTL).await, Err(TaskError::Stale { number: 1, .. })));
+    assert_matches!(call.acquire("w", TTL).await, Err(TaskError::Stale { number: 1, .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,7 +147,7 @@ async fn a_successor_fences_keys_that_it_never_touches() {
     // The successor arrives between the read and the write.
     let late = slow.update("index", Strategy::Optimistic, |_| async {
         queue.claim("successor", TTL).await.unwrap().unwrap();
-        Ok::<_, Infallible>(b"late".to_vec())
+        Ok::<_, !>(b"late".to_vec())
     });
     assert!(is_stale(late.await));
     for change in [Change::set(b"late"), Change::remove()] {
@@ -189,7 +187,7 @@ async fn a_store_without_transactions_refuses_writes_under_a_claim() {
     let queue = TaskQueue::new(FaultyStore::new().memory(false), "q");
     queue.add("t", b"").await.unwrap();
     let refused = append(&queue.fenced(&queue.claim("w", TTL).await.unwrap().unwrap()), "x").await;
-    assert!(matches!(refused, Err(UpdateError::Store(StoreError::Unsupported { .. }))), "{refused:?}");
+    assert_matches!(refused, Err(UpdateError::Store(StoreError::Unsupported { .. })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,7 +212,7 @@ async fn a_delayed_task_is_open_but_not_free() {
             let claim = guard.claim().clone();
             assert_eq!((claim.task.as_str(), claim.number), ("later", number));
             guard.give_back_after(HOUR).await.unwrap();
-            assert!(matches!(queue.complete(&claim).await, Err(TaskError::Stale { .. })));
+            assert_matches!(queue.complete(&claim).await, Err(TaskError::Stale { .. }));
         }
         assert_eq!(queue.counts().await.unwrap().dead, 1, "the last attempt ends without a delay");
     }
@@ -226,7 +224,7 @@ async fn a_repeated_update_returns_its_first_result_after_its_claim_has_ended() 
     let claim = queue.claim("w", TTL).await.unwrap().unwrap();
     let fenced = queue.fenced(&claim);
     let update = |name: &str, value: &'static str| {
-        let work = move |_| ready(Ok::<_, Infallible>(value.as_bytes().to_vec()));
+        let work = move |_| ready(Ok::<_, !>(value.as_bytes().to_vec()));
         fenced.update_once("index", Strategy::Optimistic, Idempotency::new(name, "request"), work)
     };
     let first = update("a", "first").await.unwrap();
@@ -243,7 +241,7 @@ async fn only_the_latest_guard_of_a_claim_gives_it_back_by_ending() {
     let second = queue.hold(first.claim().clone(), TTL).await.unwrap();
     let third = queue.hold(first.claim().clone(), TTL).await.unwrap();
     drop(first);
-    assert!(matches!(second.abandon().await, Err(TaskError::Stale { .. })));
+    assert_matches!(second.abandon().await, Err(TaskError::Stale { .. }));
     sleep(TTL * 2).await;
     assert!(third.is_held() && queue.claim("other", TTL).await.unwrap().is_none());
     third.abandon().await.unwrap();

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use futures_util::future::join_all;
 
 use super::*;
@@ -52,10 +54,10 @@ async fn simultaneous_repetitions_and_refusals_keep_their_first_result() {
     let results = join_all(calls.iter().map(|call| call.reserve(30))).await;
     let results: Vec<_> = results.into_iter().map(Result::unwrap).collect();
     assert!(results.chunks(6).all(|same| same.iter().all(|one| *one == same[0])));
-    assert!(matches!(calls[0].reserve(31).await, Err(BudgetError::KeyReused)));
+    assert_matches!(calls[0].reserve(31).await, Err(BudgetError::KeyReused));
     for budget in &budgets {
         let refused = budget.idempotent("large").reserve(50).await;
-        assert!(matches!(refused, Err(BudgetError::Exceeded { available: 40, .. })), "{refused:?}");
+        assert_matches!(refused, Err(BudgetError::Exceeded { available: 40, .. }));
         budget.open(1000).await.unwrap();
     }
 }
@@ -80,14 +82,14 @@ async fn overspending_is_checked_against_the_stored_reservation() {
     let budget = budget(&FaultyStore::new(), 100).await;
     let inflated = Reservation::known(budget.reserve(10).await.unwrap().id(), 90);
     let result = budget.adjust(super::super::Adjustment::SettleAtMostReserved(inflated, 90)).await;
-    assert!(matches!(result, Err(BudgetError::AboveReservation { actual: 90, reserved: 10 })), "{result:?}");
+    assert_matches!(result, Err(BudgetError::AboveReservation { actual: 90, reserved: 10 }));
 }
 
 #[tokio::test(start_paused = true)]
 async fn newer_formats_reserved_names_and_keys_without_transactions_are_refused() {
     let store = FaultyStore::new();
     store.write("new", Change::set(br#"{"format":2,"limit":1,"spent":0,"reserved":{}}"#)).await.unwrap();
-    assert!(matches!(Budget::new(store.memory(true), "new").open(5).await, Err(BudgetError::Form(_))));
+    assert_matches!(Budget::new(store.memory(true), "new").open(5).await, Err(BudgetError::Form(_)));
     assert!(Budget::new(store.memory(true), format!("{RESERVED}x")).open(5).await.is_err());
     assert!(TaskQueue::new(store.memory(true), RESERVED).add("t", b"").await.is_err());
     let budget = Budget::new(store.memory(false), "b");

@@ -1,5 +1,7 @@
 //! Names that are purged and added again.
 
+use std::assert_matches;
+
 use super::*;
 use crate::memory::Query;
 
@@ -17,7 +19,7 @@ async fn no_claim_of_a_purged_task_passes_as_a_later_one() {
             for _ in 0..2 {
                 let current = claim(&queue).await;
                 for old in &ended {
-                    assert!(matches!(queue.complete(old).await, Err(TaskError::Stale { .. })), "{old:?}");
+                    assert_matches!(queue.complete(old).await, Err(TaskError::Stale { .. }), "{old:?}");
                 }
                 ended.push(current);
             }
@@ -39,9 +41,9 @@ async fn the_memory_of_a_dead_claim_does_not_match_the_new_record() {
     write().await.unwrap();
     assert_eq!(queue.purge_dead(Duration::ZERO).await.unwrap().purged, 1);
     queue.add("t", b"").await.unwrap();
-    assert!(matches!(write().await, Err(StoreError::StaleClaim { .. })));
+    assert_matches!(write().await, Err(StoreError::StaleClaim { .. }));
     claim(&queue).await;
-    assert!(matches!(write().await, Err(StoreError::StaleClaim { .. })));
+    assert_matches!(write().await, Err(StoreError::StaleClaim { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,11 +86,11 @@ async fn a_repeated_claim_reads_its_payload_from_the_task_and_never_from_a_later
     queue.give_back(&first).await.unwrap();
     assert_eq!(repeat().await.unwrap().unwrap().payload, b"first");
     queue.complete(&claim(&queue).await).await.unwrap();
-    assert!(matches!(repeat().await, Err(TaskError::Stale { .. })));
+    assert_matches!(repeat().await, Err(TaskError::Stale { .. }));
     assert_eq!(queue.purge(Duration::ZERO).await.unwrap().purged, 1);
-    assert!(matches!(repeat().await, Err(TaskError::Stale { .. })));
+    assert_matches!(repeat().await, Err(TaskError::Stale { .. }));
     queue.add("t", b"second").await.unwrap();
-    assert!(matches!(repeat().await, Err(TaskError::Stale { .. })));
+    assert_matches!(repeat().await, Err(TaskError::Stale { .. }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use futures_util::future::join_all;
 
 use super::*;
@@ -164,7 +166,7 @@ async fn an_interrupted_migration_is_finished_by_concurrent_workers() {
             let mut claimed = join_all([drain(&one), drain(&two)]).await.concat();
             claimed.sort();
             assert_eq!(claimed, [("a".to_owned(), 1), ("b".to_owned(), 5)], "request {crash_at}");
-            assert!(matches!(store.read("q/config", None).await, Ok(Read::Value { version: 1, .. })));
+            assert_matches!(store.read("q/config", None).await, Ok(Read::Value { version: 1, .. }));
         }
     }
 }

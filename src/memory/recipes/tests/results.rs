@@ -1,5 +1,7 @@
 //! Completion together with results.
 
+use std::assert_matches;
+
 use super::*;
 
 async fn claimed(memory: SharedMemory) -> (TaskQueue, Claim) {
@@ -25,7 +27,7 @@ async fn a_crash_leaves_all_results_and_the_completion_or_none() {
         assert_eq!(state, if crash_at < COMMIT { (0, 1) } else { (2, 0) });
         call.complete_with(&claim, &results).await.unwrap();
         assert_eq!(store.read("b", None).await.unwrap(), Read::Value { value: b"2".to_vec(), version: 1 });
-        assert!(matches!(call.complete_with(&claim, &results[..1]).await, Err(TaskError::KeyReused)));
+        assert_matches!(call.complete_with(&claim, &results[..1]).await, Err(TaskError::KeyReused));
     }
 }
 
@@ -37,11 +39,11 @@ async fn a_refusal_writes_nothing() {
     let results = [Put::set("a", b"1"), Put::set("b", b"2").expecting(7)];
     for call in [queue.clone(), queue.idempotent("call")] {
         let conflict = call.complete_with(&claim, &results).await;
-        assert!(matches!(conflict, Err(TaskError::Conflict { key, version: 0 }) if key == "b"));
-        assert!(matches!(call.complete_with(&slow, &results[..1]).await, Err(TaskError::Stale { .. })));
+        assert_matches!(conflict, Err(TaskError::Conflict { key, version: 0 }) if key == "b");
+        assert_matches!(call.complete_with(&slow, &results[..1]).await, Err(TaskError::Stale { .. }));
     }
     let plain = TaskQueue::new(store.memory(false), "q");
-    assert!(matches!(plain.complete_with(&claim, &results[..1]).await, Err(TaskError::Memory(_))));
+    assert_matches!(plain.complete_with(&claim, &results[..1]).await, Err(TaskError::Memory(_)));
     assert_eq!(store.count("").await.unwrap(), 0);
     queue.complete_with(&claim, &results[..1]).await.unwrap();
 }
@@ -52,12 +54,9 @@ async fn a_refusal_that_could_pass_is_repeated() {
     let (queue, claim) = claimed(store.memory(true)).await;
     let results = [Put::set("a", b"early").expecting(1)];
     let call = queue.idempotent("call");
-    assert!(matches!(
-        call.complete_with(&claim, &results).await,
-        Err(TaskError::Conflict { version: 0, .. })
-    ));
+    assert_matches!(call.complete_with(&claim, &results).await, Err(TaskError::Conflict { version: 0, .. }));
     store.write("a", Change::set(b"other")).await.unwrap();
-    assert!(matches!(call.complete_with(&claim, &results).await, Err(TaskError::Reserved { .. })));
+    assert_matches!(call.complete_with(&claim, &results).await, Err(TaskError::Reserved { .. }));
     // The idempotency key is still free for another request.
     call.complete_with(&claim, &[Put::set("a", b"corrected").expecting(1)]).await.unwrap();
 }

@@ -1,5 +1,7 @@
 //! Waits and backoffs, in virtual time.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -62,7 +64,7 @@ async fn twenty_idle_workers_make_at_most_five_requests_a_second() {
     let worker = |number: u8| async move {
         sleep(SECOND * number.into()).await;
         for round in 0..ROUNDS {
-            assert!(matches!(queue.idempotent([number, round]).claim("w", HOUR).await, Ok(None)));
+            assert_matches!(queue.idempotent([number, round]).claim("w", HOUR).await, Ok(None));
         }
     };
     join_all((0..20).map(worker)).await;
@@ -121,7 +123,7 @@ async fn backoffs_and_delays_hide_neither_a_free_task_nor_a_claim() {
 async fn a_reservation_waits_for_the_budget() {
     let budget = Budget::new(memory(&FaultyStore::new()), "b");
     budget.open(0).await.unwrap();
-    assert!(matches!(budget.reserve_within(5, SECOND).await, Err(BudgetError::Exceeded { .. })));
+    assert_matches!(budget.reserve_within(5, SECOND).await, Err(BudgetError::Exceeded { .. }));
     let raise = async {
         sleep(SECOND * 5).await;
         budget.open(5).await.unwrap();

@@ -1,5 +1,6 @@
 //! A worker outlasts a bad task, a hung call and an outage of the model, in virtual time.
 
+use std::assert_matches;
 use std::future::{pending, ready};
 
 use tokio::time::sleep;
@@ -211,10 +212,8 @@ async fn a_postponed_task_waits_and_uses_no_attempt() {
             ready(Returned::Ok(if runs.len() == 1 { Results::postponed(delay) } else { Results::new() }))
         };
         assert_eq!(queue.worker("w").run(work).await.unwrap(), 1);
-        assert!(
-            matches!(runs[..], [(1, first), (1, second)] if second.since(first) >= delay.max(SECOND)),
-            "{runs:?}"
-        );
+        assert_matches!(runs[..], [(1, first), (1, second)] if second.since(first) >= delay.max(SECOND),
+            "{runs:?}");
         assert_eq!(status(&queue, "t").await, (TaskState::Completed, 1, String::new()));
     }
 }

@@ -1,5 +1,6 @@
 //! Workers, failed and cancelled tasks, and reservations that are tied to claims, in virtual time.
 
+use std::assert_matches;
 use std::future::pending;
 
 use futures_util::FutureExt;
@@ -107,7 +108,7 @@ async fn a_worker_outlasts_an_outage_but_not_a_missing_budget() {
     queue.clone().max_attempts(1).add("t", b"").await.unwrap();
     let missing = Budget::new(queue.memory.clone(), "missing");
     let ended = queue.worker("w").budget(&missing, 1).run(echo).await;
-    assert!(matches!(ended, Err(WorkerError::Budget(BudgetError::NotOpen))), "{ended:?}");
+    assert_matches!(ended, Err(WorkerError::Budget(BudgetError::NotOpen)));
     store.inject(Some(Fault::CrashAt(0)));
     let recover = sleep(SECOND * 300).map(|()| store.inject(None));
     assert_eq!(tokio::join!(queue.worker("w").run(echo), recover).0.unwrap(), 1);
@@ -121,10 +122,10 @@ async fn a_cancelled_task_refuses_its_result_even_after_it_is_added_again() {
         let late = queue.claim("slow", HOUR).await.unwrap().unwrap();
         assert!(queue.cancel("t").await.unwrap() && !queue.cancel("t").await.unwrap());
         assert_eq!(queue.open_tasks().await.unwrap(), 0);
-        assert!(matches!(queue.complete(&late).await, Err(TaskError::Stale { .. })));
+        assert_matches!(queue.complete(&late).await, Err(TaskError::Stale { .. }));
         assert!(queue.add("t", b"new").await.unwrap());
         let claim = queue.claim("next", HOUR).await.unwrap().unwrap();
-        assert!(matches!(queue.complete(&late).await, Err(TaskError::Stale { .. })));
+        assert_matches!(queue.complete(&late).await, Err(TaskError::Stale { .. }));
         queue.complete(&claim).await.unwrap();
         assert!(!queue.cancel("t").await.unwrap(), "it is completed");
     }
@@ -147,7 +148,7 @@ async fn a_tied_reservation_is_charged_when_its_claim_ends_and_never_by_age() {
     assert_eq!(spent_and_reserved(&budget).await, (110, 1));
     queue.claim("next", HOUR).await.unwrap().unwrap();
     assert_eq!(spent_and_reserved(&budget).await, (111, 0));
-    assert!(matches!(budget.settle(&reservations[0], 0).await, Err(BudgetError::Settled)));
+    assert_matches!(budget.settle(&reservations[0], 0).await, Err(BudgetError::Settled));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,6 @@ mod spending;
 mod task;
 
 use std::fmt::{self, Display};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -18,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::budget::Budget;
 use super::tasks::TaskQueue;
+use crate::sync::Mutex;
 use crate::sync::Mutex;
 use backoff::{DEFAULT_MAX_PAUSE, Failures};
 pub use error::WorkerError;
@@ -177,8 +177,8 @@ impl Worker {
     {
         let Self { settings, shutdown } = self;
         // It is held only while the function creates its future.
-        let work = std::sync::Mutex::new(work);
-        let call = |task: ClaimedTask| work.lock().unwrap_or_else(PoisonError::into_inner)(task);
+        let work = Mutex::new(work);
+        let call = |task: ClaimedTask| work.lock()(task);
         let mut loops = Vec::new();
         for _ in 0..settings.concurrency {
             loops.push(settings.run(&call));

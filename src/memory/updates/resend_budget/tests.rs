@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime")]
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -88,7 +88,7 @@ async fn timed<T>(call: impl Future<Output = T>) -> (T, u64) {
 }
 
 async fn update(memory: SharedMemory) -> (Result<u64, UpdateError>, u64) {
-    let set = |_| async { Ok::<_, Infallible>(b"1".to_vec()) };
+    let set = |_| async { Ok::<_, !>(b"1".to_vec()) };
     let (updated, timeouts) = timed(memory.update("k", Strategy::Optimistic, set)).await;
     (updated.map(|updated| updated.version), timeouts)
 }
@@ -100,18 +100,18 @@ async fn open_budget(memory: SharedMemory) -> (bool, u64) {
 #[tokio::test(start_paused = true)]
 async fn a_call_waits_for_an_absent_store_once() {
     let updated = update(memory(u32::MAX, 0)).await;
-    assert!(matches!(updated, (Err(UpdateError::Store(StoreError::Unavailable { .. })), 1)), "{updated:?}");
+    assert_matches!(updated, (Err(UpdateError::Store(StoreError::Unavailable { .. })), 1));
     assert_eq!(open_budget(memory(u32::MAX, 0)).await, (false, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unanswered_write_is_resent_once_to_learn_its_outcome() {
     let updated = update(memory(0, 1)).await;
-    assert!(matches!(updated, (Ok(1), 1)), "{updated:?}");
+    assert_matches!(updated, (Ok(1), 1));
     assert_eq!(open_budget(memory(0, 1)).await, (true, 1));
 
     let updated = update(memory(0, u32::MAX)).await;
-    assert!(matches!(updated, (Err(UpdateError::Unknown { .. }), 2)), "{updated:?}");
+    assert_matches!(updated, (Err(UpdateError::Unknown { .. }), 2));
     assert_eq!(open_budget(memory(0, u32::MAX)).await, (false, 2));
 }
 

@@ -2,7 +2,6 @@
 //!
 //! An update of one key takes its lock instead. A failure here can only cost a conflict, and so is ignored.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,7 +128,7 @@ impl<'a> OwnPriorities<'a> {
         self.begun = self.memory.clock.now();
     }
 
-    async fn renew(&self) -> Infallible {
+    async fn renew(&self) -> ! {
         let SharedMemory { base_store: store, clock, .. } = self.memory;
         while let Some(name) = &self.name
             && self.left() > MAX_PERIOD / 3

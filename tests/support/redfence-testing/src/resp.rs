@@ -73,7 +73,7 @@ impl Frame {
     pub fn words(self) -> Vec<String> {
         let Self::Array(items) = self else { return Vec::new() };
         let word = |item| match item {
-            Self::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Self::Bulk(bytes) => String::from_utf8_lossy_owned(bytes),
             other => format!("{other:?}"),
         };
         items.into_iter().map(word).collect()

@@ -1,6 +1,5 @@
 //! Increments a counter through the library, on behalf of `writers/rust.py`.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,8 +80,7 @@ impl Writer {
 
     async fn update(&self, request: &Request, strategy: Strategy) -> Fallible<bool> {
         let counter = self.memory.json::<u64>(request.text("key")).strategy(strategy);
-        let work =
-            |count: Option<u64>| async move { Ok::<_, Infallible>(self.compute(request, count).await) };
+        let work = |count: Option<u64>| async move { Ok::<_, !>(self.compute(request, count).await) };
         counter.try_update(work).await?;
         Ok(true)
     }

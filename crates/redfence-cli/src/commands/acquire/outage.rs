@@ -1,7 +1,7 @@
 //! `--outage-timeout`: waits for the lock service, but not for a holder.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::DistributedLock;
@@ -10,6 +10,7 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::recorder::{QueueStep, Recorder, SessionStep};
 use redfence::lock::report::{NodeAnswer, NodeReport};
 use redfence::lock::{LockBuilder, LockGuard, LockRequest};
+use redfence::sync::Mutex;
 use redfence_proto::wait::retry::Backoff;
 use redfence_proto::{Owner, Timestamp};
 
@@ -132,7 +133,7 @@ impl OutageWait {
 impl UsedOwners {
     /// Releases whatever failed attempts have left. Returns false if too few nodes answer.
     async fn release_leftovers(&self, locks: &DistributedLock) -> bool {
-        let by_lock = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let by_lock = self.0.lock().clone();
         let is_gone = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Released | NodeAnswer::NotMine);
         for (lock_name, owners) in by_lock {
             let Ok(inspections) = locks.inspect(&lock_name).await else { return false };
@@ -153,7 +154,7 @@ impl UsedOwners {
     }
 
     fn insert(&self, lock_name: &str, owner: Owner) {
-        let mut by_lock = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_lock = self.0.lock();
         by_lock.entry(lock_name.to_owned()).or_default().insert(owner);
     }
 }
@@ -174,6 +175,8 @@ impl Recorder for UsedOwners {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use redfence::node::EmbeddedCluster;
 
     use super::*;
@@ -190,7 +193,7 @@ mod tests {
         let abandoned = locks.acquire("r").await.unwrap().keep();
 
         let skipped = others_wait.acquire(&other, "r", || other.lock("r")).await;
-        assert!(matches!(skipped, Err(AcquireError::Contended { .. })), "{skipped:?}");
+        assert_matches!(skipped, Err(AcquireError::Contended { .. }));
         let guard = wait.acquire(&locks, "r", || locks.lock("r")).await.unwrap();
         assert!(guard.token() > abandoned.token());
     }

@@ -1,5 +1,6 @@
 //! Nodes, clients and servers that die.
 
+use std::assert_matches;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ fn a_server_that_stops_leaves_its_locks_to_their_ttl() {
         stopped.await_gauge("redfence_waiters", 1);
         assert_eq!(stopped.stop(), Some(0));
         let refused = waiting.join().unwrap();
-        assert!(matches!(refused, Err(ureq::Error::StatusCode(503))), "{refused:?}");
+        assert_matches!(refused, Err(ureq::Error::StatusCode(503)));
     });
     assert_eq!(other.get("/v1/locks/long").expect(200).json()["state"], "held");
     other.acquire("r", 60_000, 60_000).expect(201);

@@ -88,7 +88,7 @@ fn a_lease_survives_a_rotation_and_invalid_files_change_nothing() {
     let mut process = KillOnDrop::spawn(&mut serve).unwrap();
     let url = BufReader::new(process.child().stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let address = url.trim_start_matches("https://");
-    let logged = || String::from_utf8_lossy(&fs::read(&log).unwrap()).into_owned();
+    let logged = || String::from_utf8_lossy_owned(fs::read(&log).unwrap());
     let reload = |clients: Value, outcome: &str| {
         let before = logged().matches(outcome).count();
         fs::write(&tokens, clients.to_string()).unwrap();

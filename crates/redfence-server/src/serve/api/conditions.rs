@@ -33,7 +33,7 @@ pub(super) fn respond(
         let lists = headers.get_all(name).into_iter();
         let mut tags =
             lists.flat_map(|list| list.as_bytes().split(|&byte| byte == b',')).map(<[u8]>::trim_ascii);
-        tags.any(|tag| tag == b"*" || version(tag.strip_prefix(weak).unwrap_or(tag)) == Some(current))
+        tags.any(|tag| tag == b"*" || version(tag.trim_prefix(weak)) == Some(current))
     };
     if headers.contains_key(IF_MATCH) && !matches(IF_MATCH, b"") {
         let conflict =

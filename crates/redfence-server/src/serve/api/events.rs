@@ -1,6 +1,5 @@
 //! Streams the extensions and the end of a lease as server-sent events.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ pub(super) async fn stream(
     State(server): StateExtractor,
     client: Client,
     Path(id): Path<String>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
+) -> Result<Sse<impl Stream<Item = Result<Event, !>>>, Problem> {
     if ClaimId::parse(&id).is_some() {
         return Err(Problem::invalid("a claim has no event stream; its heartbeats report its loss"));
     }
@@ -59,7 +58,7 @@ struct LeaseWatch {
 }
 
 impl LeaseWatch {
-    async fn next(mut self) -> Option<(Result<Event, Infallible>, Option<Self>)> {
+    async fn next(mut self) -> Option<(Result<Event, !>, Option<Self>)> {
         let changed = tokio::select! {
             biased;
             () = self.server.stop.cancelled() => return None,

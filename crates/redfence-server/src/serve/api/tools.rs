@@ -1,12 +1,13 @@
 //! `/mcp`: the tools of `redfence mcp` for the clients of this server.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodRouter, any};
+use redfence::sync::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
@@ -41,12 +42,7 @@ pub(super) fn route(server: &Arc<ServerState>) -> MethodRouter<Arc<ServerState>>
                 retention,
             )
         };
-        let endpoint = endpoints
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(name)
-            .or_insert_with(create)
-            .clone();
+        let endpoint = endpoints.lock().entry(name).or_insert_with(create).clone();
         let ends_session = request.method() == Method::DELETE;
         let mut response = endpoint.handle(request).await;
         // The session has ended by now. After rmcp's 202, the Python SDK warns that it has not.

@@ -173,7 +173,7 @@ pub(super) fn format_path(path: &[usize]) -> String {
 /// Parses a path from a URL.
 pub(super) fn steps(text: &str) -> Result<Vec<usize>, PageError> {
     // A link at the end of a sentence often takes the full stop with it.
-    let text = text.strip_suffix('.').unwrap_or(text);
+    let text = text.trim_suffix('.');
     if text.is_empty() || text == "-" {
         return Ok(Vec::new());
     }
