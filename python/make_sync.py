@@ -19,6 +19,7 @@ RULES = [
     (r"\bAsync(?=[A-Z])", ""),
     (r"\benter_async_context\b", "enter_context"),
     (r"\basynccontextmanager\b", "contextmanager"),
+    (r"from \.\.\._async\.", "from ..._sync."),
     (r"\baclose\b", "close"),
     (r"\b__a(enter|exit)__\b", r"__\1__"),
     (r"from \.entering import .*\n| *@(enterable|covers_caller|reads_for_caller)\n", ""),

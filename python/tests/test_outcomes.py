@@ -67,7 +67,7 @@ def test_an_update_whose_request_was_lost_recomputes_after_a_conflict(rf, flaky,
 def test_a_write_counts_although_the_lock_is_lost_before_its_response(rf, flaky, proxy, key, asynchronous):
     def lose_lock():
         [tenure] = flaky.transport.heartbeats.get().tenures
-        lose(tenure._lease())
+        lose(tenure.lease())
 
     proxy.lose_response("PUT", lose_lock)
     result = (flaky.asynchronous if asynchronous else flaky).memory.update(key, increment, lock=True)

@@ -29,7 +29,7 @@ def refusal(status, code, **fields):
 
 
 def leases(client):
-    return [tenure._lease() for tenure in client.transport.heartbeats.get().tenures.copy()]
+    return [tenure.lease() for tenure in client.transport.heartbeats.get().tenures.copy()]
 
 
 def reserve(lease, key):

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 from ._tasks.account import Account
 from ._async.budgets import AsyncBudget, AsyncReservation
+from ._async.claims import AsyncClaim
 from ._async.election import AsyncCampaign, AsyncElection
 from ._async.leases import AsyncHandover, AsyncLease, AsyncLock, AsyncLocks, AsyncReadWriteLock, AsyncSemaphore
 from ._async.memory import AsyncItem, AsyncMemory
-from ._async.tasks import AsyncClaim, AsyncTasks
+from ._async.tasks import AsyncTasks
 from ._tasks.claim import ClaimLost
 from ._clients.forms import AsyncClient, Client
 from ._leases.leader import Leader
@@ -25,10 +26,11 @@ from ._memory.history import HistoryRecord
 from ._files.paths import path_name
 from ._clients.start import local, local_async, shared, shared_async
 from ._sync.budgets import Budget, Reservation
+from ._sync.claims import Claim
 from ._sync.election import Campaign, Election
 from ._sync.leases import Handover, Lease, Lock, Locks, ReadWriteLock, Semaphore
 from ._sync.memory import Item, Memory
-from ._sync.tasks import Claim, Tasks
+from ._sync.tasks import Tasks
 from ._tasks.status import DeadTask, OpenTask, TaskStatus
 from .errors import (
     AboveReservation,

@@ -13,9 +13,10 @@ from functools import partial
 from typing import Any
 
 from .._leases.blocks import current_worker
+from .._leases.fencing import Leases, each, lock_name
+from .._leases.internals import let_retries_outlast, tenure_of
 from .._leases.lease_group import LeaseGroup
 from .._leases.runs import UpdateLimit
-from .._memory.fencing import Leases, each, lock_name
 from .._memory.patience import Patience
 from .._runtime.deadline import now
 from ..errors import Busy, RedfenceError
@@ -141,9 +142,9 @@ class AsyncFallback:
 
         async def take(name: str, wait: float, priority: Priority | None = None) -> None:
             lease = await update_lock(self._client, name, wait, leases, priority).acquire(expire_if_dropped=True)
-            lease._ends_retries = False
+            let_retries_outlast(lease)
             # A helper may have waited for it, but a nested update must see that its caller holds it.
-            lease._tenure.worker = updater
+            tenure_of(lease).worker = updater
             group.add(lease)
             self._limit.apply_to(lease)
 

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from .._http.endpoint import Identity
 from .._leases.enclosing import Call, Guard, lock_is_lost
 from .._leases.grant import Grant
+from .._leases.internals import client_of, end_lease, is_from, is_given_up, tenure_of
 from .._runtime.deadline import now
 from ..errors import Conflict, LeaseLost, _is_transient
 from .transport import RETRY_FOR, AsyncTransport
@@ -63,16 +64,16 @@ async def _send_while_held(transport: AsyncTransport, call: Call, key: str, lock
             version = conflict.version
             await confirm_block(transport, [lock for lock in locks[:MAX_GUARDS] if lock in others], consequence)
             for lock in others:
-                if reason := lock._tenure.ended():
+                if reason := tenure_of(lock).ended():
                     _stop_unless_released(lock, reason, consequence)
 
 
 async def confirm_block(transport: AsyncTransport, locks: list[Grant], consequence: str) -> None:
     """Raises `LeaseLost` if one of the first `MAX_GUARDS` locks of a block is lost."""
     for lock in locks[:MAX_GUARDS]:
-        is_local = lock._is_from(transport.endpoint.identity)
+        is_local = is_from(lock, transport.endpoint.identity)
         try:
-            await confirm(transport if is_local else lock._client.asynchronous.transport, lock)
+            await confirm(transport if is_local else client_of(lock).asynchronous.transport, lock)
         except LeaseLost as loss:
             _stop_unless_released(lock, loss.reason, consequence)
 
@@ -80,12 +81,12 @@ async def confirm_block(transport: AsyncTransport, locks: list[Grant], consequen
 async def confirm(transport: AsyncTransport, lease: Grant) -> None:
     """Raises `LeaseLost` after a break, which a holder otherwise notices only at its next heartbeat."""
     # This extends nothing.
-    await transport.call_again("POST", f"{lease._tenure.path}/heartbeat", json={"ttl_ms": 1}, leases=lease)
+    await transport.call_again("POST", f"{tenure_of(lease).path}/heartbeat", json={"ttl_ms": 1}, leases=lease)
 
 
 def _checked_by(server: Identity, locks: list[Grant]) -> list[Grant]:
     """Those that one request can name. Behind a load balancer, only one process knows an ID `local-PROCESS-SECRET`."""
-    own = [lock for lock in locks if lock._is_from(server)]
+    own = [lock for lock in locks if is_from(lock, server)]
     bound = [lock for lock in own if lock.id.startswith("local-")]
     if not bound:
         return own
@@ -97,8 +98,8 @@ def _checked_by(server: Identity, locks: list[Grant]) -> list[Grant]:
 
 def _stop_unless_released(lock: Grant, reason: str, consequence: str) -> None:
     """A block can end while one of its tasks writes. That write then goes on, as a later one would."""
-    if not lock._is_given_up():
-        lock._end(reason)
+    if not is_given_up(lock):
+        end_lease(lock, reason)
         raise lock_is_lost(lock, reason, consequence) from None
 
 

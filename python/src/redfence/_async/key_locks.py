@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
-from .._memory.fencing import Leases, each, lock_name
+from .._leases.fencing import Leases, each, lock_name
 from ..errors import Busy, Conflict, RedfenceError
 from .client_like import AsyncClientLike
 from .leases import AsyncInternalLock, AsyncLock

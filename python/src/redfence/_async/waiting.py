@@ -11,6 +11,7 @@ from .._http.exchange import Exchange
 from .._http.polling import ready
 from .._http.wait_checks import slices
 from .._leases.grant import Grant
+from .._leases.internals import tenure_of
 from .._leases.tenure import VOLUNTARY
 from .._runtime.deadline import now
 from .._runtime.threads import in_own_thread
@@ -78,7 +79,7 @@ class AsyncBlock:
 
     def __init__(self, lease: Grant) -> None:
         self._task = asyncio.current_task()
-        self._tenure = lease._tenure
+        self._tenure = tenure_of(lease)
         self._cancelled = False
         self._earlier_cancellations = cancellations()
         self._listener = _on_this_loop(self._cancel)

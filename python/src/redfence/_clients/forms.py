@@ -20,6 +20,9 @@ C = TypeVar("C")
 class Twins:
     """Converts either form to the other."""
 
+    _server: Any
+    """The server that the client has started, which both forms keep running."""
+
     @cached_property
     def blocking(self) -> Client:
         """This client with blocking methods."""

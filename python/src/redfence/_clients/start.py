@@ -145,7 +145,7 @@ def _shared(
     endpoint = weakref.proxy(client.transport.endpoint)
 
     def start_server() -> None:
-        endpoint._path = server.start()
+        endpoint.socket_path = server.start()
         endpoint.upgrade_advice = server.outdated
 
     if settings.lacks_shared_store:

@@ -51,9 +51,9 @@ class Endpoint:
         """Whether any request has succeeded, which shows that the URL is right."""
         self.closed = False
         self.refusal: Refusal | None = None
-        self._path = self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
+        self.socket_path = self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
         try:
-            parts = urlsplit("http://localhost" if self._path else self.url)
+            parts = urlsplit("http://localhost" if self.socket_path else self.url)
             self._port = parts.port or (443 if parts.scheme == "https" else 80)
             authority = parts.netloc.rpartition("@")[2].encode("idna").decode()
             if parts.scheme not in ("http", "https") or not parts.hostname:
@@ -64,7 +64,7 @@ class Endpoint:
                 "to use Redis directly, call redfence.shared(nodes=..., store=...)"
             ) from None
         self.host = parts.hostname
-        self.label = self.url if self._path else f"{parts.scheme}://{authority}"
+        self.label = self.url if self.socket_path else f"{parts.scheme}://{authority}"
         """The URL without credentials."""
         self.tls = _tls_context(verify) if parts.scheme == "https" else None
         self._root = parts.path.rstrip("/")
@@ -93,10 +93,10 @@ class Endpoint:
 
     def cached_addresses(self) -> list[Address]:
         """The addresses that are known without blocking."""
-        if self._path:
+        if self.socket_path:
             # Another client may have started it, with an older release.
             has_changed = self.start_server is not None and self._present_server() != self._known_server
-            return [] if has_changed else [(socket.AF_UNIX, self._path)]
+            return [] if has_changed else [(socket.AF_UNIX, self.socket_path)]
         addresses, expiry = self._addresses
         return addresses if now() < expiry else []
 
@@ -112,7 +112,7 @@ class Endpoint:
         finally:
             # A refused server counts as changed, so it is checked again and never connected to.
             self._known_server = None if is_refused else self._present_server()
-        if not self._path:
+        if not self.socket_path:
             found = socket.getaddrinfo(self.host, self._port, type=socket.SOCK_STREAM)
             self._addresses = [(each[0], each[4]) for each in found], now() + DNS_CACHE_SECONDS
 
@@ -123,7 +123,7 @@ class Endpoint:
     def _present_server(self) -> tuple[int, int] | None:
         """Each server creates its socket anew."""
         with suppress(OSError):
-            status = os.stat(self._path or "")
+            status = os.stat(self.socket_path or "")
             return status.st_ino, status.st_mtime_ns
         return None
 

@@ -128,7 +128,7 @@ class Block(Scope):
         """Those that their holder has not ended itself."""
         leases = []
         for tenure in self._tenures:
-            lease = tenure._lease()
+            lease = tenure.lease()
             if isinstance(lease, Grant) and not lease._is_given_up():
                 leases.append(lease)
         return leases
@@ -181,7 +181,7 @@ class Holding(Scope):
                 return True
         for tenure, endpoint in self._claims.copy().items():
             # An expired claim can still complete its task.
-            is_left_to_expire = tenure._lease() is None or endpoint.closed
+            is_left_to_expire = tenure.lease() is None or endpoint.closed
             if not (is_left_to_expire and tenure.ended()):
                 return True
         return False

@@ -54,7 +54,7 @@ class Run:
     def abandon(self) -> list[Grant]:
         """Ends the limit now. Returns the leases of the run's updates, for the caller to release."""
         self._until = -math.inf
-        leases = [tenure._lease() for tenure in self._tenures.copy() if tenure.is_overdue is not None]
+        leases = [tenure.lease() for tenure in self._tenures.copy() if tenure.is_overdue is not None]
         return [lease for lease in leases if isinstance(lease, Grant) and lease.held]
 
     def own_locks(self) -> list[str]:

@@ -71,7 +71,7 @@ class Tenure:
         """The thread or task that has asked for the lease. `asyncio.wait_for` can run that call in another."""
         self.pinned: Any = None
         """The lease, while `caller` can release it through its lock object without having kept it."""
-        self._lease = weakref.ref(lease)
+        self.lease = weakref.ref(lease)
 
     def keep(self, until: float, ttl_ms: int) -> None:
         """Starts a minimum hold. Heartbeats ask for `ttl_ms`, since the granted TTL would add the whole hold again."""
@@ -123,7 +123,7 @@ class Tenure:
         """Whether nothing refers to the lease, and the thread or task that acquired it has ended."""
         if has_ended(self.caller()):
             self.pinned = None
-        return self._lease() is None and has_ended(self.worker())
+        return self.lease() is None and has_ended(self.worker())
 
     def abandoned(self) -> bool:
         """Whether renewal must stop without a release.

@@ -5,9 +5,9 @@ It is both the loss and the failure, so that a handler of either catches it.
 
 from __future__ import annotations
 
+from .._leases.fencing import Leases, note_loss_seen
 from .._tasks.claim import ClaimLost
 from ..errors import LeaseLost, NoQuorum, RedfenceError, Unavailable, Unknown
-from .fencing import Leases, each
 
 
 class LeaseLostNoQuorum(LeaseLost, NoQuorum):
@@ -34,25 +34,9 @@ class ClaimLostUnknown(ClaimLost, Unknown):
     """The claim has ended, and a request other than a write got no answer. A completion may have been applied."""
 
 
-def first_loss(leases: Leases | None) -> LeaseLost | None:
-    """The loss that ends the retries of a request under these leases."""
-    # The lease of a block occurs twice if the request also carries it.
-    for lease in dict.fromkeys(each(leases)):
-        if not lease._ends_retries:
-            continue
-        try:
-            lease._check_unseen()
-        except LeaseLost as loss:
-            # A forked child may use a claim, but cannot know whether its parent still renews it.
-            if not lease._inherited:
-                return loss.with_traceback(None)
-    return None
-
-
 def combined(loss: LeaseLost, failure: RedfenceError, leases: Leases | None) -> LeaseLost:
     """One error for a loss and a transient failure, which the caller raises."""
-    for lease in each(leases):
-        lease._loss_seen = True
+    note_loss_seen(leases)
     is_claim = isinstance(loss, ClaimLost)
     kind: type[LeaseLost]
     if isinstance(failure, NoQuorum):

@@ -8,10 +8,11 @@ import logging
 from typing import Any
 
 from .._http.exchange import TIMEOUT, Response
+from .._leases.fencing import first_loss
 from .._leases.grant import Wanted
 from .._leases.nesting import Nesting, stops_holder
 from .._leases.tenure import lease_path
-from .._memory.losses import combined, first_loss
+from .._memory.losses import combined
 from .._runtime.deadline import DRIFT_ALLOWANCE, now
 from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from .._memory.fencing import Leases, each, lock_name
+from .._leases.fencing import Leases, each, lock_name
 from ..errors import Busy, Conflict, RedfenceError
 from .client_like import ClientLike
 from .leases import InternalLock, Lock

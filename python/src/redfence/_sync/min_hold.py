@@ -11,11 +11,10 @@ its `ttl` is not released, but expires.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Protocol
+from typing import Protocol, cast
 
-from .._leases.grant import milliseconds
-from .._leases.heartbeats import Heartbeats
-from .._leases.tenure import Tenure
+from .._leases.grant import Grant, milliseconds
+from .._leases.internals import keep_until, tenure_of
 from .._runtime.deadline import DRIFT_ALLOWANCE, Deadline, now
 from ..errors import RedfenceError, Rejected, Unsupported
 
@@ -25,11 +24,9 @@ SLACK_SECONDS = 0.05
 
 
 class LeaseLike(Protocol):
-    """See the lease for these members."""
+    """A `Grant` with these further members, which the lease documents."""
 
     backend_id: str
-    _heartbeats: Heartbeats
-    _tenure: Tenure
 
     @property
     def remaining(self) -> float: ...
@@ -72,13 +69,12 @@ class MinHold:
                 lease.release()
             raise
         for lease in leases:
-            lease._tenure.keep(end, self._renewal_ms)
-            lease._heartbeats.watch(lease._tenure)
+            keep_until(cast(Grant, lease), end, self._renewal_ms)
 
     def _extend_until(self, lease: LeaseLike, end: float) -> None:
         if lease.backend_id == "zookeeper":
             raise Unsupported("ZooKeeper cannot store min_hold, because its locks end with the server's session")
-        deadline = lease._tenure.deadline
+        deadline = tenure_of(cast(Grant, lease)).deadline
         # A wait or a slow response can use up part of the TTL.
         if _lock_end(deadline) < end:
             lease.extend()

@@ -15,11 +15,11 @@ from urllib.parse import quote, urlencode
 from .._runtime.deadline import now
 from .._http.endpoint import Endpoint
 from .._http.exchange import TIMEOUT, Exchange, Response
-from .._memory.fencing import Leases
+from .._leases.fencing import Leases, first_loss
 from .._runtime.fork import PerProcess
 from .._runtime.shared_object import SharedObject
 from .._leases.heartbeats import Heartbeats
-from .._memory.losses import combined, first_loss
+from .._memory.losses import combined
 from .._http.outcomes import Mutation
 from ..errors import Busy, RedfenceError, Rejected, Unavailable, Unknown, _is_transient
 from .queues import lane_of, slot

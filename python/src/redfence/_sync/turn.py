@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
+from .._leases.fencing import Leases
 from .._leases.held_keys import PERIOD, HeldKeys
-from .._memory.fencing import Leases
 from .._memory.patience import Patience
 from .._runtime.deadline import now
 from ..errors import Busy, RedfenceError, _is_transient

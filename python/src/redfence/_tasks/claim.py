@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
+from .._leases.fencing import Leases, each
 from .._leases.grant import Grant
 from .._leases.heartbeats import Heartbeats
-from .._leases.runs import Run
+from .._leases.runs import Run, UpdateLimit, current_run
 from ..errors import LeaseLost, StaleClaim, Unsupported, from_blob
 
 
@@ -98,3 +99,9 @@ class ClaimGrant(Grant):
 
 def _validity(ms: int) -> dict[str, int]:
     return {"elapsed_ms": 0, "validity_ms": ms}
+
+
+def update_limit(leases: Leases | None) -> UpdateLimit:
+    """The limit of an update that begins now, perhaps in a worker's function."""
+    runs = [lease._run for lease in each(leases) if isinstance(lease, ClaimGrant)]
+    return UpdateLimit(current_run(*runs))

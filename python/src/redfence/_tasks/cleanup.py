@@ -58,8 +58,9 @@ def withdraw_reservation(endpoint: Endpoint, budget: str, body: Mapping[str, Any
     """Refunds the reservation of an interrupted request, if it was made. `budget` is the budget's path."""
 
     def withdraw() -> None:
-        unknown = {"reservation": {"id": "", "amount": 0}, "spent": 0}
-        if _was_decided(endpoint, f"{budget}/settle", unknown, key):
+        missing_reservation = {"reservation": {"id": "", "amount": 0}, "spent": 0}
+        if _was_applied(endpoint, f"{budget}/settle", missing_reservation, key):
+            # The repetition returns the first result.
             reservation = _post(endpoint, f"{budget}/reserve", body, key).json()
             _post(endpoint, f"{budget}/settle", {"reservation": reservation, "spent": 0}, outcomes.checked(None))
 
@@ -70,7 +71,9 @@ def withdraw_claim(endpoint: Endpoint, queue: str, body: Mapping[str, Any], key:
     """Gives back the task of an interrupted request, if it was claimed. `queue` is the queue's path."""
 
     def withdraw() -> None:
-        if _was_decided(endpoint, f"{queue}/retry", {"task": os.urandom(16).hex()}, key):
+        missing_task = {"task": os.urandom(16).hex()}
+        if _was_applied(endpoint, f"{queue}/retry", missing_task, key):
+            # The repetition returns the first result.
             claimed = _post(endpoint, f"{queue}/claim", body, key).json()
             back = {"task": claimed["task"], "number": claimed["number"], "interrupted": True}
             _post(endpoint, f"{queue}/give-back", back, outcomes.checked(None))
@@ -83,10 +86,15 @@ def running(endpoint: Endpoint) -> list[threading.Thread]:
     return [thread for thread, own in _running.copy().items() if own is endpoint and thread.is_alive()]
 
 
-def _was_decided(endpoint: Endpoint, target: str, harmless: Mapping[str, Any], key: str) -> bool:
-    """Whether a request was applied under this idempotency key. If not, the harmless one uses the key up."""
+def _was_applied(endpoint: Endpoint, target: str, probe: Mapping[str, Any], key: str) -> bool:
+    """Whether an interrupted request was applied under this idempotency key.
+
+    No route reads a receipt, and repeating the request could apply it. So this sends a probe under the same key:
+    another request, which changes nothing. It is refused as a reuse if the first was applied. Otherwise it uses the key
+    up, so that the first is refused if it still arrives.
+    """
     try:
-        _post(endpoint, target, harmless, key)
+        _post(endpoint, target, probe, key)
     except RedfenceError as error:
         if _is_transient(error):
             raise

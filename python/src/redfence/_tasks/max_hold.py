@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NoReturn
 
+from .._leases.internals import end_lease, endpoint_of, tenure_of
 from .._leases.runs import Run
 from .._runtime.deadline import now
 from . import cleanup
@@ -21,12 +22,13 @@ class MaxHold:
         self._claim = claim
         self._fail = fail
         self._has_failed = threading.Lock()
-        claim._tenure.listen(self.is_over)
+        self._tenure = tenure_of(claim)
+        self._tenure.listen(self.is_over)
 
     @contextmanager
     def counting(self) -> Iterator[None]:
         """Surrounds the user's code. The worker's own requests are not limited."""
-        tenure = self._claim._tenure
+        tenure = self._tenure
         before = tenure.hold_until
         tenure.hold_until = now() + self.seconds
         self._claim._run = Run(tenure.hold_until)
@@ -39,7 +41,7 @@ class MaxHold:
 
     def is_over(self) -> bool:
         """Whether the limit has ended the claim."""
-        is_over = self._claim._tenure.ended() == "max_hold"
+        is_over = self._tenure.ended() == "max_hold"
         if is_over and self._has_failed.acquire(blocking=False):
             self.release_updates()
             self._fail()
@@ -51,9 +53,9 @@ class MaxHold:
         if run is None or run.has_ended:
             return
         for lease in run.abandon():
-            lease._end("released")
-            if not lease._tenure.is_offered:
-                cleanup.release(lease._heartbeats._endpoint, lease._tenure.path)
+            end_lease(lease, "released")
+            if not tenure_of(lease).is_offered:
+                cleanup.release(endpoint_of(lease), tenure_of(lease).path)
 
     def explain(self) -> str:
         """The task's error at the end of the limit."""
@@ -66,5 +68,5 @@ class MaxHold:
 
     def expire(self) -> NoReturn:
         """Raises `ClaimLost`, for a caller that has waited for the whole time."""
-        self._claim._end("max_hold")
+        end_lease(self._claim, "max_hold")
         raise self._claim._lost(self._claim.lost_reason or "max_hold")

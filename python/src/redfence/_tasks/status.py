@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from ..errors import from_blob
+
 
 @dataclass(frozen=True)
 class TaskStatus:
@@ -57,3 +59,19 @@ def task_status(answer: Mapping[str, Any]) -> TaskStatus:
     since_ms = answer.get("since_ms")
     since = None if since_ms is None else since_ms / 1000
     return TaskStatus(answer["state"], answer["attempts"], answer.get("error"), since)
+
+
+def open_task(listed: dict[str, Any]) -> OpenTask:
+    """Decodes one task of a listing."""
+    until = listed.get("claimed_until_ms")
+    delayed = listed.get("delayed_until_ms")
+    return OpenTask(
+        task=listed["task"],
+        payload=from_blob(listed["payload"]),
+        claims=listed["claims"],
+        claimed=listed["claimed"],
+        holder=listed.get("holder"),
+        claimed_until=None if until is None else until / 1000,
+        delayed_until=None if delayed is None else delayed / 1000,
+        error=listed.get("error"),
+    )

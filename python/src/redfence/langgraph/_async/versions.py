@@ -5,6 +5,9 @@ from __future__ import annotations
 from langchain_core.runnables import RunnableConfig
 
 from ... import AsyncClient
+from ..._async.views import unenclosed_memory
+
+# isort: split
 from ..._leases.grant import Grant
 from ...errors import Conflict
 from .._conflict import CheckpointConflict
@@ -16,7 +19,7 @@ class AsyncVersions:
     """The versions in the shared memory of one client."""
 
     def __init__(self, client: AsyncClient) -> None:
-        self._memory = client._unenclosed_memory
+        self._memory = unenclosed_memory(client)
 
     async def note(self, writer: Writer, config: RunnableConfig) -> None:
         """Gives a new writer the current version."""

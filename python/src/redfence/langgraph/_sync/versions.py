@@ -7,6 +7,9 @@ from __future__ import annotations
 from langchain_core.runnables import RunnableConfig
 
 from ... import Client
+from ..._sync.views import unenclosed_memory
+
+# isort: split
 from ..._leases.grant import Grant
 from ...errors import Conflict
 from .._conflict import CheckpointConflict
@@ -18,7 +21,7 @@ class Versions:
     """The versions in the shared memory of one client."""
 
     def __init__(self, client: Client) -> None:
-        self._memory = client._unenclosed_memory
+        self._memory = unenclosed_memory(client)
 
     def note(self, writer: Writer, config: RunnableConfig) -> None:
         """Gives a new writer the current version."""

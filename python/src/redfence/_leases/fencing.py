@@ -6,13 +6,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 
 from .._http.endpoint import Identity
-from .._leases.arguments import check_name
-from .._leases.enclosing import Call
-from .._leases.grant import Grant
-from .._leases.runs import UpdateLimit, current_run
-from .._leases.tenure import deferring_losses
-from .._tasks.claim import ClaimGrant
 from ..errors import LeaseLost, _is_transient
+from .arguments import check_name
+from .enclosing import Call
+from .grant import Grant
+from .tenure import deferring_losses
 
 Leases = Grant | tuple[Grant, ...]
 
@@ -54,21 +52,32 @@ def has_lock(leases: Leases | None) -> bool:
     return False
 
 
-def claims(leases: Leases | None) -> list[ClaimGrant]:
-    """Those of them that are claims."""
-    return [lease for lease in each(leases) if isinstance(lease, ClaimGrant)]
-
-
-def update_limit(leases: Leases | None) -> UpdateLimit:
-    """The limit of an update that begins now, perhaps in a worker's function."""
-    return UpdateLimit(current_run(*(claim._run for claim in claims(leases))))
-
-
 def note_refusal(leases: Leases | None, error: LeaseLost) -> None:
     """Tells the leases that shared memory has refused a request under them. A claim may raise a more specific error."""
     for lease in each(leases):
         lease._reads.was_outdated |= error.reason == "changed"
         lease._refused(error)
+
+
+def first_loss(leases: Leases | None) -> LeaseLost | None:
+    """The loss that ends the retries of a request under these leases."""
+    # The lease of a block occurs twice if the request also carries it.
+    for lease in dict.fromkeys(each(leases)):
+        if not lease._ends_retries:
+            continue
+        try:
+            lease._check_unseen()
+        except LeaseLost as loss:
+            # A forked child may use a claim, but cannot know whether its parent still renews it.
+            if not lease._inherited:
+                return loss.with_traceback(None)
+    return None
+
+
+def note_loss_seen(leases: Leases | None) -> None:
+    """Records that the work under these leases is being told of a loss."""
+    for lease in each(leases):
+        lease._loss_seen = True
 
 
 def lock_name(key: str) -> str:
