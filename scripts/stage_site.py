@@ -1,6 +1,6 @@
 """Copies the manual, and every file that it links to, into one folder that mdBook can build.
 
-    python3 scripts/stage_site.py FOLDER
+    explore describe | python3 scripts/stage_site.py FOLDER
 
 The pages are written for the repository, where a link can lead to any file. mdBook renders only the chapters below
 its source folder, so each linked file gets a place there, and each link is rewritten to that place:
@@ -42,8 +42,11 @@ LANGUAGES = {".py": "python", ".rs": "rust", ".yml": "yaml", ".toml": "toml", ".
 
 # Code is matched first, so that text in it which looks like a link stays as it is.
 CODE_OR_LINK = re.compile(r'(?ms:^ *```.*?^ *```)|`[^`\n]*`|(?P<opening>\]\(| src=")(?P<path>[^)"#:\s]+)(?=[)"#])')
-# If the link's text ends with a code span, that is the name of a scenario.
-CITATION = re.compile(r"(?P<text>`(?P<name>[^`\s]+)`)?\]\([^)\s]*model\.md#scenarios\)")
+# A page links once to the section on scenarios, and otherwise prints their names as code. Code blocks and other links
+# are matched first, so that they stay as they are.
+CITATION = re.compile(
+    r"(?ms:^ *```.*?^ *```)|\[(?P<text>[^\]\n]*)\]\((?P<target>[^)\s]*)\)|`(?P<name>[^`\n]*)`"
+)
 SERVED_LESSON = re.compile(r"\]\(http://127\.0\.0\.1:3000/tour/(?P<name>[a-z-]+)\)")
 
 
@@ -71,15 +74,18 @@ def relink(text: str, file: Path) -> tuple[str, list[Path]]:
     return CODE_OR_LINK.sub(rewrite, text), targets
 
 
-def link_generated_pages(text: str, file: Path) -> str:
-    """Makes the links to scenarios and to served lessons lead to the site's pages for them."""
+def link_generated_pages(text: str, file: Path, names: set[str]) -> str:
+    """Makes the `names` of scenarios and the links to served lessons lead to the site's pages for them."""
     scenarios = os.path.relpath(SCENARIOS, place(file).parent)
     lessons = os.path.relpath("explorer", place(file).parent)
 
     def cite(found: re.Match[str]) -> str:
-        if found["name"] is None:
-            return f"]({scenarios})"
-        return f"{found['text']}]({scenarios}#{found['name']})"
+        if found["name"] in names:
+            return f"[{found[0]}]({scenarios}#{found['name']})"
+        if not (found["target"] or "").endswith("model.md#scenarios"):
+            return found[0]
+        name = found["text"].removesuffix("`").rpartition("`")[2]
+        return f"[{found['text']}]({scenarios}{f'#{name}' if name in names else ''})"
 
     text = CITATION.sub(cite, text)
     return SERVED_LESSON.sub(rf"]({lessons}/\g<name>.html)", text)
@@ -113,7 +119,8 @@ def with_site_link(text: str, file: Path) -> str:
     return f"{title}\n\n{link}\n{rest}"
 
 
-def stage(book: Path) -> None:
+def stage(book: Path, scenarios: str) -> None:
+    names = set(re.findall(r"(?m)^### (\S+)$", scenarios))
     source = book / "src"
     source.mkdir(parents=True)
     for file in CONFIGURATION:
@@ -134,10 +141,11 @@ def stage(book: Path) -> None:
         text = markdown(file)
         if file.is_dir() or file.suffix == ".md":
             text, targets = relink(text, file)
-            text = link_generated_pages(text, file)
+            text = link_generated_pages(text, file, names)
             pending += targets
         copy.write_text(with_site_link(text, file), encoding="utf-8")
 
+    (source / SCENARIOS).write_text(scenarios, encoding="utf-8")
     others = sorted(file for file in staged.difference(chapters) if place(file).suffix == ".md")
     entries = [f"- [{file.relative_to(ROOT)}]({place(file)})\n" for file in others]
     index = "# Linked files\n\nThe manual links to these files of the repository.\n\n" + "".join(entries)
@@ -152,4 +160,4 @@ def stage(book: Path) -> None:
 if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    stage(Path(sys.argv[1]))
+    stage(Path(sys.argv[1]), sys.stdin.read())

@@ -85,7 +85,7 @@
 //! | `sqlite` | the SQLite store, with vector search |
 //! | `postgres` | the PostgreSQL store, and locks in PostgreSQL: [`LockBuilder::postgres`] |
 //! | `etcd`, `zookeeper` | locks on these services: [`LockBuilder::etcd`], [`LockBuilder::zookeeper`] |
-//! | `embedded` | a Redis node inside the process, for tests and trials |
+//! | `embedded` | a Redis node inside the process, with or without a log on disk |
 //! | `metrics` | `redfence::metrics`: measurements for any recorder of the `metrics` crate |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]

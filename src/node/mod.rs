@@ -1,7 +1,8 @@
 //! The embedded node: one Redis node inside this process.
 //!
 //! It serves the Redis protocol (RESP2 and RESP3) on any byte stream, to this library and to other
-//! Redlock clients. It is meant for tests, simulations and trials.
+//! Redlock clients. With a log, it is the durable lock service of a shared server and of `serve --data-dir`.
+//! Without one, it suits tests, simulations and trials.
 //!
 //! The lock's frequent scripts run natively, through
 //! [`redfence_proto::node::apply`], the specification that the model checker

@@ -88,8 +88,9 @@ def upgrade_steps() -> list[str]:
     changelog = (CHECKOUT / "CHANGELOG.md").read_text()
     newer, heading, _ = changelog.partition(f"\n## {releases.last().version}")
     assert heading, "CHANGELOG.md has no section for the last release"
-    sections = re.findall(r"(?ms)^### Upgrade steps\n(.*?)(?=^##|\Z)", newer)
-    return [" ".join(step.split()) for section in sections for step in section.split("\n- ")[1:]]
+    sections = re.findall(r"(?ms)^### Upgrade steps\n(.*?)(?=^###? |\Z)", newer)
+    lists = [re.sub(r"(?m)^#### .*", "", section) for section in sections]
+    return [" ".join(step.split()) for steps in lists for step in steps.split("\n- ")[1:]]
 
 
 def run(*command, **options) -> subprocess.CompletedProcess[str]:

@@ -35,18 +35,26 @@ fn all_pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The names in a page's citations. A citation is a link to the section "Scenarios" of `docs/concepts/model.md`
-/// whose text ends with a code span. `scripts/stage_site.py` makes it a link to that scenario in the site.
-fn cited_scenarios(page: &str) -> Vec<&str> {
-    let mut names = Vec::new();
-    for (start, separator) in page.match_indices("`](") {
-        let (target, _) = page[start + separator.len()..].split_once(')').expect("the end of the link");
-        if target.ends_with("model.md#scenarios") {
-            let (_, name) = page[..start].rsplit_once('`').expect("the start of the code span");
-            names.push(name);
-        }
-    }
-    names
+/// The code spans of a page that begin as the name of a scenario does. `scripts/stage_site.py` links those that are one.
+fn cited_scenarios<'a>(page: &'a str, known: &BTreeSet<&'static str>) -> Vec<&'a str> {
+    // Models and mutants.
+    const OTHER_NAMES: [&str; 5] = [
+        "read-versions",
+        "update-queue",
+        "catch-up-backwards",
+        "catch-up-without-vote",
+        "catch-up-any-epoch",
+    ];
+    let family = |name: &str| {
+        name.split_once('-').map(|(first, _)| first.trim_end_matches(char::is_numeric).to_owned())
+    };
+    let families: BTreeSet<String> = known.iter().filter_map(|name| family(name)).collect();
+    let is_citation = |span: &&str| {
+        span.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+            && family(span).is_some_and(|family| families.contains(&family))
+            && !OTHER_NAMES.contains(span)
+    };
+    page.lines().flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_citation).collect()
 }
 
 #[test]
@@ -97,7 +105,13 @@ fn every_cited_scenario_exists() {
     let known = scenario_names();
     let mut cited = 0;
     for page in all_pages() {
-        for name in cited_scenarios(&read(&page)) {
+        let text = read(&page);
+        let links = text.matches("model.md#scenarios)").count();
+        assert!(links <= 1, "{} should print the names as code, and link once", page.display());
+        if links == 0 && !page.ends_with("concepts/model.md") {
+            continue;
+        }
+        for name in cited_scenarios(&text, &known) {
             assert!(known.contains(name), "{} cites `{name}`, which is not a scenario", page.display());
             cited += 1;
         }

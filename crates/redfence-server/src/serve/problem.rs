@@ -14,8 +14,8 @@ use utoipa::ToSchema;
 use super::blob::Blob;
 use crate::service::client::Forbidden;
 
-/// Where the problems are described, one heading each.
-const MANUAL_URL: &str = "https://github.com/redfence/redfence/blob/main/docs/serve.md#";
+/// Precedes the code in a problem's `type`.
+const TYPE_PREFIX: &str = "urn:redfence:problem:";
 
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
@@ -136,7 +136,7 @@ impl Problem {
     pub(super) fn new(status: StatusCode, code: &'static str, detail: impl Display) -> Self {
         debug_assert!(CODES.contains(&code), "the OpenAPI document lacks the code {code}");
         let document = ProblemDocument {
-            kind: format!("{MANUAL_URL}{code}"),
+            kind: format!("{TYPE_PREFIX}{code}"),
             code,
             status: status.as_u16(),
             detail: abridged(&detail.to_string()),

@@ -56,9 +56,8 @@ fn debate_page(docs: &Path) -> io::Result<Option<(PathBuf, String)>> {
     let (_, after) = rest.split_once(DEBATE_END).ok_or_else(|| missing(DEBATE_END))?;
     let mut table = "| Statement | Source | Result | Scenarios |\n|---|---|---|---|\n".to_owned();
     for Statement { text, source, result, scenarios } in STATEMENTS {
-        let links: Vec<_> =
-            scenarios.iter().map(|name| format!("[`{name}`](../concepts/model.md#scenarios)")).collect();
-        let _ = writeln!(table, "| {text} | {source} | {result} | {} |", links.join(", "));
+        let names: Vec<_> = scenarios.iter().map(|name| format!("`{name}`")).collect();
+        let _ = writeln!(table, "| {text} | {source} | {result} | {} |", names.join(", "));
     }
     Ok(Some((path, format!("{before}{DEBATE_BEGIN}\n\n{table}\n{DEBATE_END}{after}"))))
 }

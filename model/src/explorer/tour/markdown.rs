@@ -93,11 +93,7 @@ fn page(number: usize, lesson: &Lesson, runs: &[Run; 2]) -> String {
     text.push_str("[All lessons](README.md).\n\n## Every step\n\n");
     text.push_str("Time runs downward; see [the legend](README.md#the-diagrams).\n");
     for (suffix, side) in SIDES.iter().zip(sides) {
-        let _ = write!(
-            text,
-            "\n### {0}\n\n![{0}: the steps above as a diagram]({name}-{suffix}.svg)\n",
-            side.title
-        );
+        let _ = write!(text, "\n![{}: the steps above as a diagram]({name}-{suffix}.svg)\n", side.title);
     }
     text
 }

@@ -71,6 +71,10 @@ pub use waiting::Claimed;
 /// assert!(!queue.add("report-7", b"again").await?, "a completed task keeps its name");
 /// # Ok(()) }
 /// ```
+///
+/// A custom store needs transactions for idempotency keys, results and writes under a claim. It cannot tell an expired
+/// value from a removed one, so it refuses a claim's write after either. A task's keys exceed `QUEUE/TASK` by up to 80
+/// bytes.
 #[derive(Clone, Debug)]
 pub struct TaskQueue {
     pub(super) memory: SharedMemory,
