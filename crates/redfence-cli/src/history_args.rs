@@ -14,7 +14,7 @@ const MAX_PERIOD: Duration = Duration::from_hours(100 * 365 * 24);
 pub(crate) struct HistoryArgs {
     /// How long to keep what an MCP tool, a restore or an update with history=True erases from a value. 0 keeps nothing.
     #[arg(long = "history", id = "history", env = "REDFENCE_HISTORY", value_parser = period, value_name = "DURATION")]
-    #[arg(default_value = duration_text(History::DEFAULT_PERIOD), hide_short_help = true)]
+    #[arg(default_value = duration_text(History::DEFAULT_PERIOD), hide_short_help = true, hide_env_values = true)]
     pub(crate) period: Duration,
 }
 

@@ -72,7 +72,7 @@ fn a_damaged_log_is_kept_and_explained() {
     let (log, damaged) = (home.path().join("node.aof"), b"\0\0*1\r\n$4\r\nPING\r\n");
     fs::write(&log, damaged).unwrap();
     let refused =
-        run_with_home(home.path(), &[], &["list", "--shared", home.path().to_str().unwrap()]).expect(69);
+        run_with_home(home.path(), &[], &["list", "--shared", home.path().to_str().unwrap()]).expect(78);
     refused.expect_stderr("log damaged at byte 0").expect_stderr("move node.aof");
     assert_eq!(fs::read(&log).unwrap(), damaged);
 }

@@ -58,7 +58,7 @@ fn follow(server: &RedisServer, step: &str) {
 #[live]
 fn the_refusal_the_doctor_and_the_manual_give_the_danger_and_every_step() {
     let server = used_server();
-    assert_gives_the_procedure(&put(&server.url(), "more").expect(78).stderr);
+    assert_gives_the_procedure(&put(&server.url(), "more").expect(69).stderr);
     let report = redfence(&["doctor", "--json", "--store", &server.url()]).expect(2).json();
     assert_gives_the_procedure(report["findings"][0]["next"].as_str().unwrap());
     assert_gives_the_procedure(crate::common::page("docs/operations.md"));

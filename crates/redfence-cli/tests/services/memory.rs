@@ -184,7 +184,7 @@ fn the_doctor_checks_an_sqlite_store_without_nodes() {
 #[live]
 fn the_doctor_checks_a_redis_store_without_nodes() {
     let (folder, redis) = (Folder::new(), Options::new().append_only(false).start());
-    folder.run_on(&redis.url(), "put k v").expect(78).expect_stderr("trust_settings=yes");
+    folder.run_on(&redis.url(), "put k v").expect(69).expect_stderr("trust_settings=yes");
     assert!(doctor(&redis.url()).expect(2).stdout.contains("appendonly"));
     redis.kill();
     doctor(&redis.url()).expect(2);
