@@ -151,7 +151,8 @@ async fn a_key_that_holds_something_else_is_an_error_and_stays_as_it_is() {
             .expect("it waits");
         let error = error.expect_err("it is not a lock");
         assert_matches!(error, AcquireError::NotALock { .. }, "{command:?}: {error}");
-        assert!(error.to_string().contains("another resource name"), "{error}");
+        // Such a string can be another library's lock, and another name would end the exclusion.
+        assert_eq!(error.to_string().contains("another resource name"), command[0] != "SET", "{error}");
         assert!(!error.is_retryable());
         assert!(locks.drain(SHORT_DEADLINE).await);
         assert_eq!(application_data(&nodes), before, "{command:?}");

@@ -34,7 +34,8 @@ async fn the_log_names_why_the_keys_are_gone() {
             "ended or deleted" => node.ask(&["DEL", NAME, "portable"]),
             _ => {
                 node.ask::<()>(&["FLUSHALL"]);
-                warm_up(&single_node_builder(&node).build().expect("a lock")).await;
+                let newcomer = single_node_builder(&node).max_rejoin_wait(ms(10));
+                warm_up(&newcomer.build().expect("a lock")).await;
             }
         }
         guard.extend(LONG_TTL).await.expect_err(cause);

@@ -124,7 +124,9 @@ async fn an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_f
     let broken = operator.admin().break_lock(NAME, "stuck").await.expect("a name");
     assert_matches!(broken.next, Some(AcquireError::NoQuorum { .. }), "{broken:?}");
 
+    // A round that has won before the tombstone's reply removes no key, so this one must need that reply.
+    proxied.nodes[0].kill();
     let report = holder.extend_owner(NAME, owner, TTL).await.expect("a name");
     assert!(report.count(|answer| *answer == NodeAnswer::Extended) < 2, "{report}");
-    eventually(DEADLINE, || (0..3).all(|node| !proxied.nodes[node].exists(NAME))).await;
+    eventually(DEADLINE, || !proxied.nodes[1].exists(NAME)).await;
 }
