@@ -36,9 +36,11 @@ struct Workload {
     permits: Option<u32>,
     /// Workers 0 and 1 cancel their waits after a random time up to this.
     cancel_after: Option<Duration>,
+    /// Whether the workers' clocks differ by hours from the start.
+    has_skew: bool,
 }
 
-const BUSY: Workload = Workload { hold: ms(20), permits: None, cancel_after: None };
+const BUSY: Workload = Workload { hold: ms(20), permits: None, cancel_after: None, has_skew: false };
 
 async fn acquire_repeatedly(mut worker: Worker, load: Workload, history: History) {
     let (host, locks) = (worker.host, worker.locks.clone());
@@ -76,6 +78,9 @@ fn run(seed: u64, load: Workload, victims: u8, fault: impl FnOnce(&mut World)) -
         ..world_config(WORKERS.into(), 1_000, 200)
     };
     let mut world = World::new(world_config, &job);
+    if load.has_skew {
+        step_clocks(&mut world);
+    }
     let serve_all = |world: &mut World, first: u8, times: usize| {
         let from = history.lock().expect("no panic").len();
         let served = |_: &mut World| {
@@ -138,13 +143,21 @@ fn without_faults_nobody_is_overtaken() {
     assert_fair(1, BUSY, 0, |_| {});
 }
 
+fn step_clocks(world: &mut World) {
+    for (worker, hours) in [(0, 1), (1, 24), (4, 1_000)] {
+        world.clock(Host::Worker(worker)).jump(hours * 3_600_000_000);
+    }
+}
+
 #[test]
 fn clock_skew_changes_no_order() {
-    assert_fair(1, BUSY, 0, |world| {
-        for (worker, hours) in [(0, 1), (1, 24), (4, 1_000)] {
-            world.clock(Host::Worker(worker)).jump(hours * 3_600_000_000);
-        }
-    });
+    assert_fair(1, Workload { has_skew: true, ..BUSY }, 0, |_| {});
+}
+
+/// A step during an attempt makes it too slow, although its grants have already removed the waiter's ticket.
+#[test]
+fn a_clock_step_costs_at_most_one_round() {
+    assert_fair(2, BUSY, 0, step_clocks);
 }
 
 #[test]
@@ -295,7 +308,7 @@ fn a_waiter_keeps_its_position_beyond_the_ttl_of_the_wait_list() {
 
 #[test]
 fn a_semaphore_is_shared_in_order_and_never_exceeded() {
-    assert_fair(2, Workload { hold: ms(150), permits: Some(2), cancel_after: None }, 0, |world| {
+    assert_fair(2, Workload { hold: ms(150), permits: Some(2), ..BUSY }, 0, |world| {
         for worker in 0..3 {
             world.partition(Host::Worker(worker), Host::Node(worker));
         }
@@ -304,7 +317,7 @@ fn a_semaphore_is_shared_in_order_and_never_exceeded() {
 
 #[test]
 fn a_semaphore_outlasts_killed_holders_and_waiters() {
-    let load = Workload { hold: ms(150), permits: Some(2), cancel_after: None };
+    let load = Workload { hold: ms(150), permits: Some(2), ..BUSY };
     assert_fair(2, load, 3, |world| (0..3).for_each(|worker| world.crash(Host::Worker(worker))));
 }
 
