@@ -161,7 +161,7 @@ def test_every_kind_of_write_is_refused_once_a_successor_has_the_task(rf, tasks,
     assert memory.get_or_fill(f"{key}/new", lambda: rf.locked(f"{key}/new"), lease=successor) is True
 
     with pytest.raises(redfence.ClaimLost):
-        memory.update(key, lambda _: take_over(tasks, successor).number, lease=successor)
+        memory.update(key, lambda _: [take_over(tasks, successor).number], lease=successor)
     assert memory.get(key) == ["slow", True]
 
 

@@ -181,7 +181,7 @@ def test_a_part_of_a_file_does_not_replace_the_whole(one, project):
     assert one.call("file_write", path="notes", content="# Facts\n" + part["content"])["code"] == "conflict"
     assert (project / "notes").read_text() == text
 
-    while "next_offset" in part:
+    while part["next_offset"] is not None:
         part = one.call("file_read", path="notes", offset=part["next_offset"], max_bytes=20_000)
     written = one.call("file_write", path="notes", content="a", expected_digest=part["digest"])
     assert one.call("file_write", path="notes", content="b", expected_digest=written["digest"])["outcome"] == "written"

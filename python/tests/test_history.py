@@ -157,7 +157,8 @@ def test_the_period_can_be_zero_and_no_export_has_the_history(tmp_path, period, 
         replace(model, "k", "redacted")
     assert len(json.loads(cli("--json", "memory", "history", "k", "--store", store).stdout)["records"]) == records
     cli("memory", "export", tmp_path / "dump", "--store", store).check_returncode()
-    assert [line.get("key") for line in map(json.loads, (tmp_path / "dump").open()) if "key" in line] == ["k"]
+    dump = (tmp_path / "dump").read_text()
+    assert "redacted" in dump and "secret" not in dump and "history" not in dump
 
 
 @pytest.mark.parametrize("rights", [["read"], ["write"]])

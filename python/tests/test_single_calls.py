@@ -93,7 +93,7 @@ def test_a_lock_lasts_for_its_hold_and_works_in_later_sessions(rf, session, key)
     assert "code" not in once(session, "memory_update", key=key, value="1", expected_version=0, lock_id=lock)
     assert "code" not in once(session, "lock_extend", lock_id=lock)
     held = once(session, "lock_status", resource=key, lock_id=lock)
-    assert (held["yours"], held["purpose"]) == (True, "deploy")
+    assert (held["yours"], held["agent"], held["holder"]) == (True, "first", "deploy")
 
     assert "code" not in once(session, "lock_release", lock_id=lock)
     with rf.lock(key, wait=0):

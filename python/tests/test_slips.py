@@ -37,12 +37,13 @@ def test_whole_floats_are_integers_and_fractions_are_not(rf, model):
     version = model.call("memory_update", key="k", value="a", expected_version=0.0, ttl_s=600.0)["version"]
     assert "code" not in model.call("memory_update", key="k", value="tea", expected_version=float(version))
     assert model.call("memory_read", key="k", offset=1.0, max_bytes=4e0)["value"] == "ea"
-    assert model.call("memory_read", key="k", offset=0.0)["value"] == "tea"
+    read = model.call("memory_read", key="k", offset=0.0)
+    assert read["value"] == "tea"
     assert "lock_id" in model.call("lock_acquire", resource="plan", purpose="edit", wait_s=5.0)
     assert "code" not in model.call("budget_reserve", budget="tokens", amount=10.0)
     assert model.call("task_add", queue="q", task="t", max_attempts=3.0)["added"]
     claim = model.call("task_claim", queue="q", wait_s=1.0)["claim_id"]
-    results = [{"key": "k", "value": "coffee", "expected_version": 1.0}]
+    results = [{"key": "k", "value": "coffee", "expected_version": float(read["version"])}]
     assert model.call("task_complete", claim_id=claim, results=results)["completed"]
     for version in (2.5, -1.0, 1e300):
         refusal = model.call("memory_update", key="k", value="tea", expected_version=version)

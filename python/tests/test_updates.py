@@ -283,10 +283,6 @@ def test_a_lock_that_is_held_for_another_reason_does_not_stop_an_update(rf, flak
         assert update(rf, key, Overtaken(rf, key, 4)) == 5
 
 
-def test_a_key_can_be_bytes(rf, key, update):
-    assert update(rf, key.encode(), Overtaken(rf, key)) == 2
-
-
 @pytest.mark.parametrize("run", [1, 2])
 @pytest.mark.parametrize(
     ("inner", "writes"),

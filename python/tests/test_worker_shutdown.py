@@ -86,7 +86,7 @@ def assert_outcome(rf, key, begun, completed):
     expected = [("completed", 1)] * completed + [("waiting", 0)] * (3 - completed)
     assert sorted((status.state, status.attempts) for status in statuses) == expected
     account = rf.budget(key).account()
-    assert (account.spent, account.reserved) == (7 * begun, 0)
+    assert (account.spent, account.reserved) == (7 * completed + 100 * (begun - completed), 0)
 
 
 def test_a_task_may_finish_in_the_grace_period_and_no_other_begins(rf, key, working, concurrency):

@@ -78,13 +78,13 @@ async def test_a_worker_completes_results_and_keeps_the_error_of_a_dead_task(eit
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_uses_no_attempt_and_charges_what_was_stated(server, rf, tasks, key, kind, number):
+def test_a_signal_uses_no_attempt_and_charges_the_reservation(server, rf, tasks, key, kind, number):
     tasks.add("t", max_attempts=1)
     with start_worker(server, key, kind) as worker:
         worker.send_signal(number)
         assert worker.wait(LIMIT) in (-number, 128 + number)
     [task] = tasks.list_open()
-    assert (task.claims, task.holder, totals(rf, key)) == (0, None, (7, 0))
+    assert (task.claims, task.holder, totals(rf, key)) == (0, None, (100, 0))
 
 
 def test_the_reservation_of_a_killed_worker_is_charged_once_its_task_is_claimed_again(server, rf, tasks, key):

@@ -225,7 +225,7 @@ async fn a_server_that_forgets_is_only_read_until_it_is_corrected(_: StoreKind) 
 
     let store = open(&server.url()).await;
     let refused = store.write("k", set(b"new", 1)).await.expect_err("it could be lost");
-    assert!(refused.with_causes().contains("appendfsync always") && !refused.is_retryable(), "{refused:?}");
+    assert!(refused.with_causes().contains("appendfsync always") && refused.is_retryable(), "{refused:?}");
     store.ready().await.expect_err("it accepts no writes");
     assert_eq!(read(&*store, "k").await, value_at(b"old", 1));
     assert_matches!(read(&*store, "expired").await, Read::Missing { .. });

@@ -162,7 +162,7 @@ impl Model for Host {
             Action::Acquire(index) => {
                 next.locks[self.awaited_lock(state, index)?] = Some(index);
                 let client = next.clients[index].as_mut()?;
-                client.acquired = client.acquired + 1;
+                client.acquired += 1;
                 client.pending = true;
             }
             Action::Advance(index) => {

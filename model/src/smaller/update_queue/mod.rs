@@ -252,7 +252,7 @@ impl UpdateQueueModel {
                 state.tasks[index].phase = Phase::Answered(state.write(state.pending_write(index)?));
             }
             (_, Step::Acquire) => {
-                state.latest_token = state.latest_token + 1;
+                state.latest_token += 1;
                 state.lease_users = 1;
                 state.held = true;
                 state.tasks[index].token = Some(state.latest_token);

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -49,14 +49,15 @@ class AsyncSpending:
         self._charged = 0
 
     @contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self, is_shutting_down: Callable[[], bool]) -> Iterator[None]:
         """Surrounds the function."""
         self.has_begun = True
         self.is_cut_short = True
         try:
             yield
         except Exception:
-            self.is_cut_short = False
+            # The function may have turned its interruption into another error.
+            self.is_cut_short = is_shutting_down()
             raise
         self.is_cut_short = False
 

@@ -296,6 +296,8 @@ class Claim(ClaimGrant, Waitable):
         self, what: str, key: str | None, lease: Leases | None = None, in_turn: TurnHeaders | None = None, **more: Any
     ) -> None:
         if self._spending is not None:
+            # A function that ends its own claim has stated its cost.
+            self._spending.is_cut_short = False
             # The end of the claim would charge the whole reservation.
             self._spending.settle()
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True

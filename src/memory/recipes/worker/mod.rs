@@ -18,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use super::budget::Budget;
 use super::tasks::TaskQueue;
 use crate::sync::Mutex;
-use crate::sync::Mutex;
 use backoff::{DEFAULT_MAX_PAUSE, Failures};
 pub use error::WorkerError;
 use result_keys::ResultKeys;
