@@ -93,12 +93,16 @@ async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: Backen
             let before = requests();
             eventually(TTL, || requests() > before).await;
             sleep(delay * half_delays / 2).await;
-            eprintln!("silent after {half_delays} half delays");
             deployment.proxies().for_each(Proxy::abandon);
         };
         hold_while_slow(kind, delay, abandon)
     };
-    hold(std::env::var("MOMENT").map_or(3, |moment| moment.parse().unwrap())).await;
+    // An extension through Sentinels has the most steps.
+    let moments = if kind == Sentinel { [3, 11, 12] } else { [2, 3, 5] };
+    match std::env::var("MOMENT") {
+        Ok(moment) => hold(moment.parse().expect("temporary")).await,
+        _ => drop(join_all(moments.map(hold)).await),
+    }
 }
 
 #[live(on = [BackendKind::RedisStore])]
