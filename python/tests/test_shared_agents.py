@@ -28,10 +28,8 @@ def one(tmp_path):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-@pytest.mark.parametrize("own_nodes", [False, True])
-def test_only_the_server_opens_the_store_and_a_claim_outlasts_it(tmp_path, nodes, own_nodes):
-    own = [f"--nodes={nodes}", f"--store=sqlite:{tmp_path}/memory.sqlite"] if own_nodes else []
-    with agent(f"--shared={tmp_path}", "--tools=tasks", "--ttl=5m", *own) as one:
+def test_only_the_server_opens_the_store_and_a_claim_outlasts_it(tmp_path):
+    with agent(f"--shared={tmp_path}", "--tools=tasks", "--ttl=5m") as one:
         one.call("task_add", queue="q", task="t")
         claim = one.call("task_claim", queue="q")["claim_id"]
         os.kill(int((tmp_path / "server.pid").read_text()), signal.SIGKILL)

@@ -97,7 +97,8 @@ def test_a_lock_lasts_for_its_hold_and_works_in_later_sessions(rf, session, key)
 
     assert "code" not in once(session, "lock_release", lock_id=lock)
     with rf.lock(key, wait=0):
-        for tool, arguments in ("memory_edit", {"key": key, "append": "2"}), ("lock_extend", {}), ("lock_release", {}):
+        edit = {"key": key, "old": "1", "new": "2"}
+        for tool, arguments in ("memory_edit", edit), ("lock_extend", {}), ("lock_release", {}):
             assert once(session, tool, lock_id=lock, **arguments)["code"] == "lock_lost"
     assert rf.memory.get(key) == 1
 

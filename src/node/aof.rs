@@ -199,7 +199,7 @@ impl Log {
     /// Whether everything that a reply depends on is on the disk already.
     pub(crate) fn is_synced(&self) -> bool {
         // A sync in progress counts as not synced, so that the caller waits for it.
-        self.synced.try_lock().is_ok_and(|synced| *synced >= self.required.load(Ordering::Acquire))
+        self.synced.try_lock().is_some_and(|synced| *synced >= self.required.load(Ordering::Acquire))
     }
 
     /// Returns when everything that a reply depends on, and was written before the call, is on the disk.
@@ -479,7 +479,7 @@ mod tests {
                 log.rewrite(vec![words("SET a 1")]).unwrap();
             }
             // A child process has such a copy between its fork and its exec.
-            let _inherited = log.file.read().unwrap().try_clone().unwrap();
+            let _inherited = log.file.read().try_clone().unwrap();
             assert_eq!(Log::open(&path, |_| Ok(())).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
             drop(log);
             assert_eq!(reopen(&path).1, ["SET a 1"], "rewrites: {rewrites}");

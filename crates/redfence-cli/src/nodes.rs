@@ -347,7 +347,6 @@ fn with_backend(builder: LockBuilder, backend: &str) -> Result<LockBuilder, Fail
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
 
     use super::*;
 
@@ -402,8 +401,8 @@ mod tests {
             );
         }
         let etcd = Service::parse("ETCD://u:p@a:1 ETCD://u:p@b:2,");
-        assert_matches!(etcd, Ok(Service::Etcd(urls)) if urls == ["http://u:p@a:1", "http://u:p@b:2"]);
+        assert!(matches!(etcd, Ok(Service::Etcd(urls)) if urls == ["http://u:p@a:1", "http://u:p@b:2"]));
         let zookeeper = Service::parse("zookeeper://a:1\nb:2/my app");
-        assert_matches!(zookeeper, Ok(Service::ZooKeeper(connect)) if connect == "a:1,b:2/my app");
+        assert!(matches!(zookeeper, Ok(Service::ZooKeeper(connect)) if connect == "a:1,b:2/my app"));
     }
 }

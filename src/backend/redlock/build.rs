@@ -175,8 +175,6 @@ fn tls_client(targets: &[Target], tls: &Tls) -> Result<Option<crate::net::tls::C
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
-
     use super::*;
 
     #[test]
@@ -189,7 +187,7 @@ mod tests {
     #[cfg(not(feature = "tls-no-provider"))]
     fn a_build_without_tls_names_the_feature_that_is_missing() {
         let error = parse(&[Endpoint("rediss://u:secret@host:1".to_owned())], &[]).err().unwrap();
-        assert_matches!(error, ConfigError::TlsNotCompiled { .. });
+        std::assert_matches!(error, ConfigError::TlsNotCompiled { .. });
         let text = error.to_string();
         assert!(text.contains("\"tls\"") && !text.contains("secret"), "{text}");
     }

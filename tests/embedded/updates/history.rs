@@ -43,6 +43,7 @@ async fn each_kind_of_record_has_its_own_limit() {
 }
 
 /// The hours, rounded, until the end of one of the history's reserved keys.
+#[expect(clippy::disallowed_methods, reason = "the store expires keys by the wall clock")]
 async fn hours_left(memory: &SharedMemory, slot: &str) -> u64 {
     let key = format!("{RESERVED}history/{}:{KEY}/{slot}", KEY.len());
     let page = memory.store().search(&Query::prefix(&key)).await.expect("the store works");

@@ -1,14 +1,12 @@
 //! Synchronization between the tasks of a simulation.
 
 use std::pin::pin;
-use std::sync::MutexGuard;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::sync::Mutex;
-
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A value that tasks can wait for. Unlike tokio's `watch`, it wakes them in order, which keeps a run

@@ -185,7 +185,6 @@ pub(super) fn parse_claim(id: &str) -> Option<(&str, Claim)> {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
 
     use super::*;
 
@@ -196,7 +195,7 @@ mod tests {
         let mut account = Some(Account { limit: 1, spent: 0, reserved, format: FormatVersion });
         let mut apply =
             |request| BudgetCall { request, id: "new".to_owned(), unix_ms: 0 }.apply(&mut account);
-        assert_matches!(apply(Request::Reserve(1)), Outcome::TooManyReservations);
+        assert!(matches!(apply(Request::Reserve(1)), Outcome::TooManyReservations));
         assert!(apply(Request::Settle { id: "0".to_owned(), actual: 0 }).is_change());
         assert!(apply(Request::Reserve(1)).is_change());
     }

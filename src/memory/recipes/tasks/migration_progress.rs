@@ -1,8 +1,10 @@
 //! Caches how far this process has migrated the tasks of 0.2.0 and earlier.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, OnceLock};
+
+use crate::sync::Mutex;
 
 #[derive(Default)]
 pub(in super::super) struct MigrationProgress {
