@@ -338,7 +338,7 @@ impl Contender for ZooKeeperContender {
         let session = self.session()?;
         // The client library replaces a silent connection, and the request is then resent. Giving up earlier would discard
         // that reply. `within` keeps a fifth of the time for diagnosing a failure.
-        let patience = (reply_limit(self.ttl) * REPLIES_PER_RENEWAL).min(limit) * 5 / 4;
+        let patience = (reply_limit(self.ttl) * REPLIES_PER_RENEWAL * 5 / 4).min(limit);
         let deadline = self.sessions.deadline(limit).max(self.sessions.clock().now() + patience);
         let path = self.path.get().ok_or(QueueError::Gone)?;
         let text = self.labeled_value.get().unwrap_or(&self.owner);
