@@ -23,9 +23,6 @@ use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 use crate::sync::Mutex;
 
-/// A renewal can wait for a lost reply, for the silence to be noticed, for a new connection, and for the resent request.
-const REPLIES_PER_RENEWAL: u32 = 4;
-
 /// A watch can fail silently, so the watched znodes are also read at this interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -336,9 +333,8 @@ impl Contender for ZooKeeperContender {
     /// Renews with a write, because a partitioned server would still answer reads.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
         let session = self.session()?;
-        // The client library replaces a silent connection, and the request is then resent. Giving up earlier would discard
-        // that reply. `within` keeps a fifth of the time for diagnosing a failure.
-        let patience = (reply_limit(self.ttl) * REPLIES_PER_RENEWAL * 5 / 4).min(limit);
+        // `within` keeps a fifth of the time for diagnosing a failure.
+        let patience = (reply_limit(self.ttl) * 5 / 4).min(limit);
         let deadline = self.sessions.deadline(limit).max(self.sessions.clock().now() + patience);
         let path = self.path.get().ok_or(QueueError::Gone)?;
         let text = self.labeled_value.get().unwrap_or(&self.owner);

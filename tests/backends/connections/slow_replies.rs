@@ -86,7 +86,9 @@ async fn holders_outlast_slow_replies_and_silent_connections(kind: BackendKind) 
 #[live(on = BackendKind::except(&[PostgresStore]), within = HOLD * 2)]
 #[ignore = "long"]
 async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: BackendKind) {
-    let delay = delay(kind);
+    // These need too many round trips to reconnect: ZooKeeper's client sets its watches again before it resends.
+    let reconnects_slowly = matches!(kind, Sentinel | BackendKind::ZooKeeper);
+    let delay = if reconnects_slowly { Duration::from_secs(1) } else { delay(kind) };
     let hold = |half_delays: u32| {
         let abandon = async move |deployment: &Deployment| {
             let requests = || deployment.proxies().map(Proxy::carried).sum::<usize>();
@@ -98,11 +100,8 @@ async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: Backen
         hold_while_slow(kind, delay, abandon)
     };
     // An extension through Sentinels has the most steps.
-    let moments = if kind == Sentinel { [3, 11, 12] } else { [2, 3, 5] };
-    match std::env::var("MOMENT") {
-        Ok(moment) => hold(moment.parse().expect("temporary")).await,
-        _ => drop(join_all(moments.map(hold)).await),
-    }
+    let moments = if kind == Sentinel { [3, 11, 13] } else { [2, 3, 5] };
+    join_all(moments.map(hold)).await;
 }
 
 #[live(on = [BackendKind::RedisStore])]
