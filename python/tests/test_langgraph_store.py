@@ -111,6 +111,13 @@ def test_filters(store):
         assert sorted(keys(store.search(DOCS, filter=filter))) == list(expected), filter
 
 
+def test_an_update_that_returns_nothing_is_explained(store):
+    store.put(("users",), "ann", {"seen": 1})
+    with pytest.raises(TypeError, match="returned None"):
+        store.update(("users",), "ann", lambda item: item.update(seen=2))
+    assert store.get(("users",), "ann").value == {"seen": 1}
+
+
 def test_an_item_with_infinity_can_be_updated(store):
     store.put(DOCS, "a", {"tries": 1, "best": math.inf})
     store.update(DOCS, "a", lambda value: {**value, "tries": 2})

@@ -81,7 +81,7 @@ pub(super) enum Action {
     },
     /// Write a value from the history again, and record the one that it replaces.
     Restore(RestoreArgs),
-    /// Write the store as JSON lines. It fails if a value is written or removed meanwhile, so stop writers first.
+    /// Write the store as JSON lines. On Redis, it fails if a value is written or removed meanwhile, so stop writers first.
     Export {
         /// The file to write, or - for stdout.
         #[arg(default_value = "-")]

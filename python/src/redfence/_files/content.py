@@ -31,7 +31,8 @@ def encode(path: str, new: Any, old: bytes | None, format: Format) -> bytes:
     if new is None:
         raise TypeError("the function returned None; it must return the file's new content")
     if not isinstance(new, TYPES[format]):
-        raise TypeError(f"with format={format!r}, the function cannot return a {type(new).__name__}")
+        hint = "; pass format='json'" if isinstance(new, (list, dict)) else ""
+        raise TypeError(f"with format={format!r}, the function cannot return a {type(new).__name__}{hint}")
     if format == "bytes":
         return bytes(new)
     try:

@@ -40,7 +40,7 @@ class ResultsUpdate(Update[Any]):
             if value is None and not items[key].exists:
                 continue
             content = _content(value)
-            refuse_erasure(key, items[key].value, content, "results")
+            refuse_erasure(key, items[key].value, content, "a plain value instead of a function")
             self._results.append({"key": key, "value": to_blob(content), "expected_version": items[key].version})
 
     def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
