@@ -297,7 +297,7 @@ fn errors_are_returned_instead_of_waited_out() {
             assert_matches!(election.candidate(value), Err(ConfigError::LeaderValue { .. }), "{value:?}");
         }
         assert_matches!(caller.locks.election("").candidate("a"), Err(ConfigError::EmptyResource));
-        let mut first = election.candidate(&"a".repeat(200)).expect("valid");
+        let mut first = election.candidate("a".repeat(200)).expect("valid");
         let token = first.campaign().await.expect("free").token();
         assert_eq!(first.campaign().await.expect("the same term").token(), token);
         let second = election.timeout(SECOND).lead("b", async |_| ()).await;

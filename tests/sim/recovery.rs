@@ -373,7 +373,7 @@ fn a_rejoin_copies_more_leases_than_one_page_holds() {
     let client = monitor(&mut harness);
     let leases = harness.call(&client, async |caller| {
         let keep = async |index| {
-            caller.locks.lock(&format!("lock-{index}")).ttl(DAY).acquire().await.expect("free").keep()
+            caller.locks.lock(format!("lock-{index}")).ttl(DAY).acquire().await.expect("free").keep()
         };
         join_all((0..LEASES).map(keep)).await
     });

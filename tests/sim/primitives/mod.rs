@@ -41,6 +41,6 @@ fn assert_contended<T: std::fmt::Debug>(result: &Result<T, AcquireError>, name: 
 #[test]
 fn a_long_name_is_reported_with_its_own_length_and_limit() {
     let (mut harness, [client]) = harness();
-    let result = harness.call(&client, async |caller| caller.locks.semaphore(&"s".repeat(1012), 2).await);
+    let result = harness.call(&client, async |caller| caller.locks.semaphore("s".repeat(1012), 2).await);
     assert_eq!(result.unwrap_err(), redfence::ConfigError::LongResource { bytes: 1012, max: 1011 }.into());
 }

@@ -145,7 +145,7 @@ pub(super) async fn run_bulk_locks(
     let Host::Worker(index) = worker.host else { return };
     let first = u32::from(index) * (count - 1);
     while !is_over() {
-        let take = |number| worker.locks.lock(&format!("bulk-{number}")).auto_extend(true).try_acquire();
+        let take = |number| worker.locks.lock(format!("bulk-{number}")).auto_extend(true).try_acquire();
         let guards = join_all((first..first + count).map(take)).await;
         worker.clock.sleep(ttl / 2).await;
         join_all(guards.into_iter().flatten().map(|guard| guard.release())).await;

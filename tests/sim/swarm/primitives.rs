@@ -100,7 +100,7 @@ impl Task<'_> {
         match rng.u8(..5) {
             0 | 1 if self.skips_gate => {
                 let guard =
-                    locks.lock(&reader_name(LOCK_NAME, 0)).auto_extend(false).timeout(wait).acquire().await?;
+                    locks.lock(reader_name(LOCK_NAME, 0)).auto_extend(false).timeout(wait).acquire().await?;
                 self.hold(GrantKind::Read, &[guard.lease().clone()], rng).await;
             }
             choice @ (0 | 1) => {
