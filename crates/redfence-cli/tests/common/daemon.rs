@@ -53,10 +53,7 @@ impl Response {
             ("application/problem+json", &code.into())
         );
         assert_eq!(document["status"], status);
-        assert!(
-            document["type"].as_str().expect("a URL").ends_with(&format!("serve.md#{code}")),
-            "{document}"
-        );
+        assert_eq!(document["type"], format!("urn:redfence:problem:{code}"));
         let manual = include_str!("../../../../docs/serve.md");
         assert!(manual.contains(&format!("\n### {code}\n")), "{code} is not described");
         assert!(!document["detail"].as_str().expect("a text").is_empty(), "{document}");
