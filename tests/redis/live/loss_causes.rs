@@ -34,7 +34,7 @@ async fn the_log_names_why_the_keys_are_gone() {
             "ended or deleted" => node.ask(&["DEL", NAME, "portable"]),
             _ => {
                 node.ask::<()>(&["FLUSHALL"]);
-                let newcomer = single_node_builder(&node).max_rejoin_wait(ms(10));
+                let newcomer = single_node_builder(&node).max_rejoin_wait(ms(100));
                 warm_up(&newcomer.build().expect("a lock")).await;
             }
         }
