@@ -1,6 +1,7 @@
 //! Server settings under which acknowledged writes can be lost.
 
 use std::collections::HashMap;
+use std::fmt;
 
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, ErrorKind, FromRedisValue, InfoDict, RedisResult, ServerErrorKind};
@@ -8,6 +9,18 @@ use redis::{Cmd, ErrorKind, FromRedisValue, InfoDict, RedisResult, ServerErrorKi
 use crate::lease::risk::ENABLE_APPEND_ONLY;
 use crate::memory::Finding;
 use crate::proto::connection::settings::Memory;
+
+/// Why a server gets no writes until an operator has corrected it.
+#[derive(Debug)]
+pub(super) struct RefusedSettings(pub(super) String);
+
+impl fmt::Display for RefusedSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for RefusedSettings {}
 
 /// The results of `INFO` and `CONFIG GET`. Managed services and ACLs may deny either.
 #[derive(Clone)]

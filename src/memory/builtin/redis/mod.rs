@@ -33,7 +33,7 @@ use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, MAX_VALUE_BYTES, Operation,
     Page, Put, Query, Read, SourceState, Store, StoreError, StoreOptions, Written, checked_key,
 };
-use durability::ServerSettings;
+use durability::{RefusedSettings, ServerSettings};
 use layout::{CHUNK_SIZE, COMMIT, FETCH, LIST, Layout};
 use reply::{ScriptReply, optional_arg};
 use transport::SideEffect;
@@ -42,7 +42,7 @@ use transport::SideEffect;
 ///
 /// The server needs `maxmemory-policy noeviction`, `appendonly yes` and `appendfsync always`. If it
 /// loses writes, it can accept a stale token or apply an operation twice. So writes and fenced reads fail with
-/// [`StoreError::Refused`] under other settings, unless the URL has `trust_settings=yes`. Follow the steps in that
+/// [`StoreError::Unavailable`] under other settings, unless the URL has `trust_settings=yes`. Follow the steps in that
 /// error: a server that is merely restarted with `appendonly yes` loses all its keys.
 ///
 /// Embeddings are stored but cannot be searched.
@@ -175,7 +175,7 @@ impl Store for RedisStore {
         match options.fence {
             // The script has recorded any expiry.
             Some(_) => Ok(take().await?.read),
-            None => snapshot::read(self, key, take, |_| false).await,
+            None => snapshot::read(self, key, take, |source| source.is::<RefusedSettings>()).await,
         }
     }
 

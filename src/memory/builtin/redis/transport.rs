@@ -10,7 +10,7 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::{ConnectionAddr, ErrorKind, RedisError, ScriptInvocation};
 
-use super::durability::ServerSettings;
+use super::durability::{RefusedSettings, ServerSettings};
 use super::errors::classify;
 use super::reply::ScriptReply;
 use super::session::{self, Dialer, SETTINGS_INTERVAL};
@@ -101,8 +101,9 @@ impl Transport {
         let deadline = self.slot.dialer.group.as_ref().map(|_| self.clock.now() + self.timeout);
         loop {
             match self.invoke_once(effect, extra_timeout, call).await {
-                Err(StoreError::Unavailable { .. })
-                    if deadline.is_some_and(|deadline| self.clock.now() < deadline) =>
+                Err(StoreError::Unavailable { source, .. })
+                    if !source.is::<RefusedSettings>()
+                        && deadline.is_some_and(|deadline| self.clock.now() < deadline) =>
                 {
                     self.clock.sleep(FAILOVER_PAUSE).await;
                 }
@@ -166,7 +167,9 @@ impl Transport {
             *session.settings.lock() = settings;
             if !faults.is_empty() {
                 // An operator can correct them at any time, so workers wait as in an outage.
-                return Err(ErrorClass::Transient.into_store_error(self.store(), faults.join("; ")));
+                return Err(
+                    ErrorClass::Transient.into_store_error(self.store(), RefusedSettings(faults.join("; ")))
+                );
             }
         }
         *session.durable_until.lock() = self.clock.now() + SETTINGS_INTERVAL;
