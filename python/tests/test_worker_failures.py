@@ -304,13 +304,21 @@ def test_a_result_that_cannot_be_stored_makes_its_task_dead_at_once(tasks, retur
     assert tasks.status("t").state == "dead"
 
 
-@pytest.mark.parametrize("result", [400, lambda _: 400], ids=["value", "update"])
+@pytest.mark.parametrize("result", [400, lambda _: {"limit": 400}], ids=["value", "update"])
 def test_a_result_cannot_replace_a_budget(rf, tasks, key, result):
     tasks.add("t")
     assert tasks.work(lambda _: {f"{key}/summary": "Sales rose.", key: result}) == 0
     state, _, error = status(tasks, "t")
     assert state == "dead" and "is a budget" in error
     assert (rf.budget(key).account().limit, rf.memory.get(f"{key}/summary")) == (1000, None)
+
+
+def test_an_update_that_would_erase_its_value_is_not_tried_again(rf, tasks, key):
+    rf.memory.write(f"{key}/items", ["a", "b"])
+    tasks.add("t", max_attempts=2)
+    assert tasks.work(lambda _: {f"{key}/items": lambda items: items.pop()}) == 0
+    assert status(tasks, "t")[:2] == ("dead", 1)
+    assert rf.memory.get(f"{key}/items") == ["a", "b"]
 
 
 @pytest.mark.parametrize(("name", "warnings"), [("answer", 1), ("{task}", 0)])

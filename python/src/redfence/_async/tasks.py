@@ -109,11 +109,11 @@ class AsyncTasks:
         SIGTERM and a cancellation interrupt the function, and give its task back without using an attempt. After
         SIGTERM, the function first has `grace` seconds to finish. If it fails after a signal, that uses no attempt.
 
-        **Failures.** A task is dead at once if the function returns a budget's key, or anything but `None` or a dict
-        of JSON values, models or bytes. A function that kills its process, as by running out of memory, uses an
-        attempt of every running task, so run such work in child processes. If a coroutine awaits something that was
-        cancelled, only its task fails; on Python 3.10, that needs `concurrency`. Any other exception that does not
-        derive from `Exception` fails the task, and ends this call.
+        **Failures.** A task is dead at once if the function returns a budget's key, an update that changes a value's
+        kind, or anything but `None` or a dict of JSON values, models or bytes. A function that kills its process, as by
+        running out of memory, uses an attempt of every running task, so run such work in child processes. If a
+        coroutine awaits something that was cancelled, only its task fails; on Python 3.10, that needs `concurrency`.
+        Any other exception that does not derive from `Exception` fails the task, and ends this call.
 
         **Costs.** The wait for a budget does not count toward `max_hold`. A run that exceeds `max_hold` is charged its
         reservation, or its stated cost if that is higher. A killed worker's reservation is charged once its task is

@@ -73,6 +73,10 @@ def _warn_once(constant: str) -> None:
     )
 
 
+class Erasure(TypeError):
+    """The function of an update has returned what looks like a mistake."""
+
+
 def refuse_erasure(subject: str, old: object, new: bytes, remedy: str = "write or remove") -> None:
     """Refuses the JSON of a function that has probably changed its argument, and returned something else."""
     start = new.lstrip()[:1]
@@ -85,7 +89,7 @@ def refuse_erasure(subject: str, old: object, new: bytes, remedy: str = "write o
         result = "no dict, which would replace the whole dict"
     else:
         return
-    raise TypeError(
+    raise Erasure(
         f"the function that updates {subject!r} returned {result}; return the new value, as in "
         f"`lambda items: [*items, item]`, or use {remedy}"
     )

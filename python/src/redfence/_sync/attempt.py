@@ -16,6 +16,7 @@ from typing import Any
 
 from .._leases import enclosing
 from .._leases.internals import end_lease
+from .._memory.entries import Erasure
 from .._tasks.backoff import Failures
 from .._tasks.max_hold import MaxHold
 from .._tasks.returned_results import ResultKeys, split_results
@@ -107,6 +108,9 @@ class Attempt:
         limited = {key: partial(self._update, change) for key, change in updates.items()}
         try:
             claim.complete(values or None, updates=limited or None)
+        except Erasure as error:
+            # Another run would repeat the mistake, and pay for the work again.
+            return self._fail(error, is_permanent=True)
         except Rejected as error:
             return self._fail(error, is_permanent=error.problem.get("reason") == "budget")
         self._job.result_keys.note(replaced)
