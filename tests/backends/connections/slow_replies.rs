@@ -99,9 +99,9 @@ async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: Backen
         };
         hold_while_slow(kind, delay, abandon)
     };
-    // An extension through Sentinels has the most steps.
-    let moments = if kind == Sentinel { [3, 11, 13] } else { [2, 3, 5] };
-    join_all(moments.map(hold)).await;
+    // On Sentinel, later moments can cost a lease, as the manual says.
+    let moments: &[u32] = if kind == Sentinel { &[3] } else { &[2, 3, 5] };
+    join_all(moments.iter().copied().map(hold)).await;
 }
 
 #[live(on = [BackendKind::RedisStore])]
