@@ -60,7 +60,7 @@ class KeysUpdate(Update[T]):
         return self.recall()
 
     def recall(self) -> bool:
-        if self._idempotency_key is None or not self._is_used(self._idempotency_key):
+        if self._idempotency_key is None or not self._was_applied(self._idempotency_key):
             return False
         self._result = {key: item.value for key, item in (self._current()).items()}
         return True
@@ -120,7 +120,7 @@ class KeysUpdate(Update[T]):
     def _current(self) -> dict[str, VersionedValue[T]]:
         return {key: self.values._read(key, {}, self.lease) for key in self._order}
 
-    def _is_used(self, idempotency_key: str) -> bool:
+    def _was_applied(self, idempotency_key: str) -> bool:
         """Whether an update of these keys was applied under this idempotency key. A refusal does not use it up."""
         body = {"expected": dict.fromkeys(self._order, UNREACHABLE)}
         headers = {"idempotency-key": idempotency_key, "redfence-wait-ms": "0"}
