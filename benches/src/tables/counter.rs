@@ -1,11 +1,12 @@
 //! Clients increment one counter under a lock: total time, waiting times, and changes of owner.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use redfence::lock::Mode;
+use redfence::sync::Mutex;
 
 use crate::candidates::{Candidate, NODES};
 use crate::cost::median_of;
@@ -80,7 +81,7 @@ async fn count(name: &'static str, clients: &[Arc<Candidate>]) -> Run {
                 let requested = Instant::now();
                 let held = candidate.acquire(name).await;
                 let waited = requested.elapsed();
-                waits.lock().unwrap_or_else(PoisonError::into_inner).push(waited);
+                waits.lock().push(waited);
                 // Not atomic, on purpose: only the lock keeps counts from getting lost.
                 let value = counter.load(Ordering::SeqCst);
                 let other = last.swap(number, Ordering::SeqCst) != number;
@@ -98,7 +99,7 @@ async fn count(name: &'static str, clients: &[Arc<Candidate>]) -> Run {
         per_client * u32::try_from(clients.len()).expect("few"),
         "{name}"
     );
-    let mut waits = std::mem::take(&mut *waits.lock().unwrap_or_else(PoisonError::into_inner));
+    let mut waits = std::mem::take(&mut *waits.lock());
     waits.sort_unstable();
     let waits = [waits.len() / 2, waits.len() * 99 / 100, waits.len() - 1].map(|index| waits[index]);
     Run { time, waits, changes: changes.load(Ordering::SeqCst) }

@@ -1,11 +1,12 @@
 //! The share of acquisitions that take one round trip. The others need a confirm round.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join_all;
 use redfence::lock::recorder::{Recorder, SessionStep};
+use redfence::sync::Mutex;
 use redfence::{DistributedLock, Owner};
 use redfence_proto::redlock::{Event, Output, Round};
 
@@ -27,7 +28,7 @@ impl Recorder for RoundCounter {
     fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
         let SessionStep::Outputs(outputs) = step else { return };
         for output in outputs {
-            let mut confirming = self.confirming.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut confirming = self.confirming.lock();
             match output {
                 Output::Send { round: Round::Confirm, .. } => {
                     confirming.insert(owner);

@@ -1,8 +1,7 @@
 //! Jitter from the seed of an experiment.
 
-use std::sync::{Mutex, PoisonError};
-
 use redfence::lock::clock::{Entropy, SystemEntropy};
+use redfence::sync::Mutex;
 use redfence_proto::Owner;
 
 /// Jitter comes from the seed. Owner values do not: they must differ from those of every other
@@ -25,6 +24,6 @@ impl Entropy for SeededEntropy {
     }
 
     fn chance(&self) -> f64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).f64()
+        self.rng.lock().f64()
     }
 }

@@ -238,7 +238,7 @@ impl Experiment {
             addresses,
             locks,
             fenced: self.strategy.is_fenced(),
-            rng: std::sync::Mutex::new(fastrand::Rng::with_seed(seed)),
+            rng: redfence::sync::Mutex::new(fastrand::Rng::with_seed(seed)),
         };
         Ok(Some(Arc::new(Injector::new(
             &self.faults,

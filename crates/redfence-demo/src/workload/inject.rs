@@ -5,8 +5,8 @@
 //! that work is left for the other workers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::error::ExperimentError;
@@ -17,6 +17,7 @@ use crate::clock::Stopwatch;
 use redfence::lock::DistributedLock;
 use redfence::lock::clock::Clock;
 use redfence::node::EmbeddedCluster;
+use redfence::sync::Mutex;
 use redfence_proto::Quorum;
 
 /// How often a fault is injected in a run.
@@ -163,12 +164,12 @@ impl Injector {
     }
 
     fn count(&self, fault: Fault) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         *counts.entry(fault.name()).or_default() += 1;
     }
 
     pub(super) fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts.lock().clone()
     }
 
     /// Suspends the holder for `length`, and then until others have made updates.
@@ -270,7 +271,7 @@ impl FaultTargets {
     }
 
     fn rng(&self) -> std::sync::MutexGuard<'_, fastrand::Rng> {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rng.lock()
     }
 
     /// Changes every worker's links to these nodes.
