@@ -6,8 +6,7 @@ use super::value::Values;
 use super::{Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Moment, RESOURCE, SCHEMA, Step, Trace, Unit};
 use crate::world::scenario::{Scenario, assumptions, replayed};
 use crate::world::{
-    self, Action, App, Fault, JoinerAction, Kind, Position, Snapshot, Stateless, Time, Workload, joiner_name,
-    sentence,
+    self, Action, App, Fault, Kind, Position, Snapshot, Time, Workload, joiner_name, sentence,
 };
 
 /// A run that is being recorded.
@@ -119,57 +118,59 @@ fn lanes(scenario: &Scenario, state: &Snapshot) -> Vec<Lane> {
     clients.chain(nodes).chain(joiners).chain(resource).collect()
 }
 
-/// The fault that this action is, if it is one.
+/// The fault that this action is, if it is one. A holder's own calls also have a budget, but are no faults.
 pub(super) fn fault(action: Action) -> Option<Fault> {
-    Some(match action {
-        Action::GiveUp { .. } => Fault::Loss,
-        Action::Jump(_) => Fault::Jump,
-        Action::JumpBack(_) => Fault::JumpBack,
-        Action::Pause(_) => Fault::Pause,
-        Action::Stop(_) => Fault::Stop,
-        Action::Delay(_) => Fault::Delay,
-        Action::Isolate(_) => Fault::Partition,
-        Action::Restart(_) => Fault::Restart,
-        Action::Wipe(_) => Fault::Wipe,
-        Action::Rollback(_) => Fault::Rollback,
-        Action::Evict(_) => Fault::Evict,
-        Action::Unrecord(_) => Fault::Unrecord,
-        Action::Die(_) => Fault::Crash,
-        Action::SetBack(_) => Fault::ClockBack,
-        Action::Repeat { .. } => Fault::Repeat,
-        Action::Stateless { round: Stateless::Break, .. } => Fault::Break,
-        Action::Neighbour(_) => Fault::Neighbour,
-        Action::Slot(_) => Fault::Slot,
-        Action::Joiner(_, JoinerAction::Die) => Fault::JoinerCrash,
-        Action::Joiner(_, JoinerAction::GiveUp(_)) => Fault::JoinerLoss,
-        Action::Joiner(_, JoinerAction::AskTwice(_)) => Fault::JoinerRepeat,
-        _ => return None,
-    })
+    match action.fault()? {
+        Fault::Extend | Fault::Renew | Fault::Verify | Fault::End => None,
+        fault => Some(fault),
+    }
 }
 
-/// The lane on which a fault is drawn.
-fn fault_lane(action: Action) -> String {
+/// The lane of whoever takes this action, or suffers it.
+fn lane_of(action: Action) -> String {
     match action {
         Action::Jump(node)
         | Action::JumpBack(node)
         | Action::Restart(node)
         | Action::Wipe(node)
+        | Action::Save(node)
+        | Action::Expire(node)
+        | Action::Arm(node)
         | Action::Rollback(node)
         | Action::Evict(node)
         | Action::Unrecord(node)
         | Action::Neighbour(node)
         | Action::Slot(node) => node_lane(usize::from(node)),
         Action::Joiner(joiner, _) => joiner_name(joiner),
-        Action::GiveUp { client, .. } | Action::Repeat { client, .. } | Action::Stateless { client, .. } => {
-            client_lane(client)
-        }
-        Action::Pause(client)
-        | Action::Stop(client)
+        Action::Tick => RESOURCE.into(),
+        Action::Begin { client, .. }
+        | Action::Execute { client, .. }
+        | Action::ExecuteEnded { client, .. }
+        | Action::Lose { client, .. }
+        | Action::Refuse { client, .. }
+        | Action::Deliver { client, .. }
+        | Action::DeliverTogether { client, .. }
+        | Action::GiveUp { client, .. }
+        | Action::Late { client, .. }
+        | Action::Repeat { client, .. }
+        | Action::Stateless { client, .. }
+        | Action::Abandon(client)
+        | Action::Extend(client)
+        | Action::Read(client)
+        | Action::Check(client)
+        | Action::Write(client)
         | Action::Delay(client)
-        | Action::Isolate(client)
+        | Action::Arrive(client)
+        | Action::Release(client)
+        | Action::Pause(client)
+        | Action::Stop(client)
+        | Action::Resume(client)
         | Action::Die(client)
-        | Action::SetBack(client) => client_lane(client),
-        _ => RESOURCE.into(),
+        | Action::SetBack(client)
+        | Action::HandOver(client)
+        | Action::Isolate(client)
+        | Action::WriteIsolated(client)
+        | Action::Heal(client) => client_lane(client),
     }
 }
 
@@ -177,7 +178,7 @@ fn marks(transition: &Transition<'_>, before: &Moment, after: &Moment) -> Vec<Ma
     let mut marks = Vec::new();
     let mut add = |lane: &str, kind, text: String| marks.push(Mark { lane: lane.into(), kind, text });
     if let Some(fault) = fault(transition.action) {
-        add(&fault_lane(transition.action), MarkKind::Fault, fault.name().into());
+        add(&lane_of(transition.action), MarkKind::Fault, fault.name().into());
     }
     for (index, (old, new)) in before.clients.iter().zip(&after.clients).enumerate() {
         let old_client = &transition.before.clients[index];

@@ -83,7 +83,7 @@ pub(super) const TOKENS_ONLY: Settings = Settings {
 };
 
 /// `TOKENS_ONLY` with partial-order reduction.
-pub(super) const REDUCED: Settings = Settings { reduction: Reduction::PartialOrder, ..TOKENS_ONLY };
+pub(super) const PARTIAL_ORDER: Settings = Settings { reduction: Reduction::PartialOrder, ..TOKENS_ONLY };
 
 /// The fenced protocol with time, the resource fenced on reads and writes.
 pub(super) const FENCED: Settings =

@@ -4,7 +4,8 @@
 //! `j5` lost lock keys. A joiner can always stop at any step, since its requests may never arrive.
 
 use super::builders::{
-    REDUCED, breaks_token_order, faults, holds, long, reached, scenario, violated, with_counters, with_mutant,
+    PARTIAL_ORDER, breaks_token_order, faults, holds, long, reached, scenario, violated, with_counters,
+    with_mutant,
 };
 use crate::world::Property::{AllWin, Joined, MutualExclusion, SecondWin, TokenOrder};
 use crate::world::scenario::Scenario;
@@ -14,7 +15,8 @@ const NONE: Faults = Faults::NONE;
 const WIPE: Faults = Faults { wipe: 1, ..NONE };
 
 /// Two attempts of one client, the second at any moment after the first began.
-const ONE_CLIENT_TWO_ATTEMPTS: Settings = Settings { hint: Hint::None, clients: 1, attempts: 2, ..REDUCED };
+const ONE_CLIENT_TWO_ATTEMPTS: Settings =
+    Settings { hint: Hint::None, clients: 1, attempts: 2, ..PARTIAL_ORDER };
 
 /// Initial counters with the smallest difference that allows a repeated token.
 const ONE_COUNTER_AHEAD: [u8; 5] = [1, 0, 0, 0, 0];

@@ -1,6 +1,6 @@
 //! Variants of the token protocol, with no clock at all.
 
-use super::builders::{REDUCED, faults, holds, long, reached, scenario, violated, with_counters};
+use super::builders::{PARTIAL_ORDER, faults, holds, long, reached, scenario, violated, with_counters};
 use crate::world::Property::{AllWin, Confirm, SecondWin, TakeoverOrder, TokenOrder};
 use crate::world::scenario::Scenario;
 use crate::world::{Faults, Hint, Owners, Rejoin, Settings, UNLIMITED};
@@ -8,7 +8,7 @@ use crate::world::{Faults, Hint, Owners, Rejoin, Settings, UNLIMITED};
 const NONE: Faults = Faults::NONE;
 const UNEQUAL_COUNTERS: [u8; 5] = [2, 0, 0, 0, 0];
 const DISTINCT_COUNTERS: [u8; 5] = [3, 1, 0, 0, 0];
-const NO_HINT: Settings = Settings { hint: Hint::None, ..REDUCED };
+const NO_HINT: Settings = Settings { hint: Hint::None, ..PARTIAL_ORDER };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     [counters_and_nodes(), hints_and_repeats(), takeovers(), lost_data()].concat()
@@ -29,13 +29,13 @@ fn counters_and_nodes() -> Vec<Scenario> {
             "v2-numbers-apart",
             211_719,
             "counters differ initially: one confirm round reconciles them",
-            with_counters(REDUCED, UNEQUAL_COUNTERS),
+            with_counters(PARTIAL_ORDER, UNEQUAL_COUNTERS),
         ),
         long(safe(
             "v2-numbers-all-apart",
             533_971,
             "the same from counters 3,1,0",
-            with_counters(REDUCED, DISTINCT_COUNTERS),
+            with_counters(PARTIAL_ORDER, DISTINCT_COUNTERS),
         )),
         long(safe(
             "v2-four-nodes",
@@ -47,7 +47,7 @@ fn counters_and_nodes() -> Vec<Scenario> {
             "v2-two-nodes",
             558,
             "two nodes: the quorum is both",
-            Settings { nodes: 2, abandon: true, ..with_counters(REDUCED, UNEQUAL_COUNTERS) },
+            Settings { nodes: 2, abandon: true, ..with_counters(PARTIAL_ORDER, UNEQUAL_COUNTERS) },
         ),
     ]
 }
@@ -57,7 +57,7 @@ fn hints_and_repeats() -> Vec<Scenario> {
         long(scenario(
             "v3-any-hint",
             "hints are advisory: any value is safe",
-            Settings { hint: Hint::Any(3), ..with_counters(REDUCED, UNEQUAL_COUNTERS) },
+            Settings { hint: Hint::Any(3), ..with_counters(PARTIAL_ORDER, UNEQUAL_COUNTERS) },
             545_616,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         )),
