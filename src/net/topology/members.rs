@@ -16,6 +16,7 @@ use crate::lease::Topology;
 use crate::lease::report::NodeError;
 use crate::net::connect::{Dial, Open, Slot};
 use crate::net::redis_error::Fault;
+use crate::proto::Timestamp;
 use crate::proto::connection::patience::IDLE;
 use crate::sync::Mutex;
 
@@ -35,6 +36,8 @@ struct Member {
     server: Connected,
     /// A Sentinel's own ID. Empty for other servers, and if it is unavailable.
     id: String,
+    /// When the reply is due to the first request since the last reply.
+    reply_due: Mutex<Option<Timestamp>>,
 }
 
 impl Connections {
@@ -81,13 +84,23 @@ impl Connections {
         Box::pin(async move {
             let slot = &slot;
             let send = |member: Arc<Open<Member>>| async move {
-                // Close a connection that has not answered, so that one that hangs is not used again.
+                // A connection that hangs must not be used again. A request that is dropped before its reply is due
+                // says nothing about that, and the next one would have to connect again.
+                let clock = &self.access.network.clock;
+                let own_due = clock.now() + slot.latest_round_trip.allowance();
+                let due = *member.reply_due.lock().get_or_insert(own_due);
                 let unanswered = DropGuard::new(member.generation, |generation| {
-                    slot.close(generation);
+                    if clock.now() >= due {
+                        slot.close(generation);
+                    }
                 });
-                let value = command.query_async(&mut member.server.connection.clone()).await?;
+                let reply = command.query_async(&mut member.server.connection.clone()).await;
                 DropGuard::dismiss(unanswered);
-                Ok((member.id.clone(), value))
+                *member.reply_due.lock() = None;
+                if reply.is_err() {
+                    slot.close(member.generation);
+                }
+                Ok((member.id.clone(), reply?))
             };
             // A silent connection is replaced only if it counts as idle by then.
             let now = self.access.network.clock.now();
@@ -107,15 +120,19 @@ impl Dialer {
     }
 
     async fn open(&self, login: RedisConnectionInfo) -> Result<Member, RedisError> {
+        // Naming the client library costs a round trip. With TLS it is needed: only a read during the login shows
+        // that the server has rejected the client's certificate.
+        let uses_tls = matches!(self.address, ConnectionAddr::TcpTls { .. });
+        let login = if uses_tls { login } else { login.set_skip_set_lib_name() };
         let mut server =
             self.access.connect(&self.target, &self.address, &login, AsyncConnectionConfig::new()).await?;
         if !self.is_sentinel() {
-            return Ok(Member { server, id: String::new() });
+            return Ok(Member { server, id: String::new(), reply_due: Mutex::default() });
         }
         match redis::cmd("SENTINEL").arg("MYID").query_async(&mut server.connection).await {
             Err(error) if matches!(error.code(), None | Some("NOAUTH")) => Err(error),
             // Redis 6.0 lacks MYID, and an ACL may deny it.
-            id => Ok(Member { server, id: id.unwrap_or_default() }),
+            id => Ok(Member { server, id: id.unwrap_or_default(), reply_due: Mutex::default() }),
         }
     }
 }

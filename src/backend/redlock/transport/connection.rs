@@ -137,9 +137,16 @@ impl Connection {
         &self.0.activity
     }
 
-    /// When the oldest request without a reply was queued.
-    pub(super) fn oldest_unanswered(&self) -> Option<Timestamp> {
-        Some(self.queue().waiting.front()?.since)
+    /// Returns once a request has had no reply for `limit`. An extension takes several requests, and the connection
+    /// can die after any of their replies.
+    pub(super) async fn silent_for(&self, limit: Duration) {
+        let mut left = limit;
+        while !left.is_zero() {
+            tokio::time::sleep(left).await;
+            let now = self.now();
+            let oldest = self.queue().waiting.front().map_or(now, |waiting| waiting.since);
+            left = (oldest + limit).since(now);
+        }
     }
 
     pub(crate) fn peer(&self) -> &Peer {

@@ -194,27 +194,24 @@ impl Link {
             Some(patience) if !may_block => patience.clamp(idle_reply, stall),
             _ => stall,
         };
-        let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
         let clock = &self.opener().clock;
         let started = clock.now();
         let silence = async {
             let Some((connection, _)) = &reused else { return pending().await };
+            let limit = connection.silence_limit(limit);
             if is_patient && !may_block {
-                // A handshake may precede the request, and the connection can die after its reply.
-                let mut left = limit;
-                while !left.is_zero() {
-                    tokio::time::sleep(left).await;
-                    let now = clock.now();
-                    left = (connection.oldest_unanswered().unwrap_or(now) + limit).since(now);
-                }
-                return;
+                return connection.silent_for(limit).await;
             }
             // On a busy connection, a reply to an earlier request does not show that it is still alive.
             let answered = if is_idle { connection.activity().latest() } else { started };
             tokio::time::sleep(limit).await;
-            if connection.activity().latest() > answered {
-                pending().await
+            if connection.activity().latest() <= answered {
+                return;
             }
+            if !is_patient {
+                return pending().await;
+            }
+            connection.silent_for(connection.silence_limit(stall)).await;
         };
         let is_dead = |fault: &Fault| fault.is_broken() || (is_patient && fault.is_timeout());
         repeat_once(send(false), silence, is_dead, second).await
