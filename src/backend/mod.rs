@@ -155,6 +155,16 @@ impl Backend {
         dispatch!(self, redlock => redlock.cluster.settings.drift, queue => queue.settings.drift)
     }
 
+    /// The default time between automatic extensions.
+    pub(crate) fn extend_interval(&self, ttl: Ttl) -> Duration {
+        let third = ttl.as_duration().saturating_sub(self.drift().margin(ttl)) / 3;
+        match self {
+            #[cfg(feature = "zookeeper")]
+            Self::ZooKeeper(_) => third.min(zookeeper::extend_interval(ttl)),
+            _ => third,
+        }
+    }
+
     pub(crate) fn prefix(&self) -> &str {
         dispatch!(self, redlock => &redlock.cluster.settings.prefix, queue => &queue.settings.prefix)
     }

@@ -261,7 +261,7 @@ impl LockRequest {
         self.defaults.check()?;
         let ttl = checked_ttl(self.defaults.ttl, drift)?;
         let extend = match self.extend && !self.portable {
-            true => Some(checked_extend(&self.defaults, ttl, drift)?),
+            true => Some(checked_extend(&self.defaults, ttl, &self.locks.inner.backend)?),
             false => None,
         };
         if tokio::runtime::Handle::try_current().is_err() {

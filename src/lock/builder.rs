@@ -272,7 +272,7 @@ impl LockBuilder {
     }
 
     /// With automatic extension: the time from one extension to the next. Default: a third of the
-    /// validity.
+    /// validity, and on ZooKeeper a twelfth of the TTL, up to 3 s.
     ///
     /// An extension waits for each reply for a tenth of the TTL, up to 3 s. It replaces an unresponsive connection
     /// after `node_timeout / 2` at the earliest, and `max(2 * node_timeout, 1 s)` at the latest, unless the node is known

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::backend::Backend;
 use crate::lease::error::ConfigError;
 use crate::proto::node::keys::RESERVED;
 use crate::proto::node::namespace::LOCK_INFIX;
@@ -82,9 +83,13 @@ pub(super) fn checked_ttl(ttl: Duration, drift: Drift) -> Result<Ttl, ConfigErro
 }
 
 /// Validates the interval of automatic extensions, which must leave time to repeat a failed round.
-pub(super) fn checked_extend(defaults: &Defaults, ttl: Ttl, drift: Drift) -> Result<AutoExtend, ConfigError> {
-    let validity = ttl.as_duration().saturating_sub(drift.margin(ttl));
-    let interval = defaults.extend_interval.unwrap_or(validity / 3);
+pub(super) fn checked_extend(
+    defaults: &Defaults,
+    ttl: Ttl,
+    backend: &Backend,
+) -> Result<AutoExtend, ConfigError> {
+    let validity = ttl.as_duration().saturating_sub(backend.drift().margin(ttl));
+    let interval = defaults.extend_interval.unwrap_or_else(|| backend.extend_interval(ttl));
     let max = validity * 2 / 3;
     if interval > max || interval.is_zero() {
         return Err(ConfigError::ExtendTooRare { interval, validity, max });

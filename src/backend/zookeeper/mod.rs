@@ -32,6 +32,7 @@ use self::contender::ZooKeeperContender;
 use self::errors::node_error;
 use self::session::Session;
 use self::sessions::Sessions;
+pub(super) use self::timeouts::extend_interval;
 use self::znodes::{Znode, in_order};
 use super::config::BackendConfig;
 use super::queue::endpoint::AddressFormat;

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::proto::Ttl;
+
 /// The classes from 10 ms to 100 ms, which repeat for each power of ten. Neighbors differ by at most half.
 const BASE_CLASSES_MS: [u64; 7] = [10, 15, 20, 30, 40, 60, 80];
 
@@ -26,6 +28,14 @@ pub(super) fn class(ttl: Duration) -> Duration {
 pub(super) fn connection(class: Duration, node_timeout: Duration) -> Option<Duration> {
     let timeout = (class / 10).clamp(Duration::from_secs(1), Duration::from_secs(3)).max(node_timeout);
     (timeout < class * 2 / 5).then_some(timeout)
+}
+
+/// The default time between automatic extensions.
+///
+/// A lease is valid for only half of its TTL. What is left after this interval must cover an election, or a dead
+/// connection and the three round trips that the client then needs. By default, a server grants at most 40 s.
+pub(crate) fn extend_interval(ttl: Ttl) -> Duration {
+    (ttl.as_duration() / 12).clamp(Duration::from_millis(1), Duration::from_secs(3))
 }
 
 /// The timeout of a session. The server moves the requested one into its configured range.
@@ -56,7 +66,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::proto::Ttl;
 
     const fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -65,6 +74,13 @@ mod tests {
     /// The reply of a server with the default limits.
     fn negotiate(ttl: Duration) -> Negotiated {
         Negotiated { requested: class(ttl), agreed: class(ttl).clamp(ms(4_000), ms(40_000)) }
+    }
+
+    #[test]
+    fn a_lock_is_extended_early() {
+        let interval = |millis| extend_interval(Ttl::from_duration(ms(millis)).unwrap());
+        assert_eq!(interval(12_000), ms(1_000));
+        assert_eq!(interval(600_000), ms(3_000));
     }
 
     #[test]

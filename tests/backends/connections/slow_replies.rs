@@ -7,6 +7,7 @@ use redfence::DistributedLock;
 use redfence::lock::ReleaseOutcome;
 use redfence::memory::SharedMemory;
 use redfence::memory::recipes::TaskQueue;
+use redfence_proto::connection::patience::reply_limit;
 use redfence_proto::{Drift, Ttl};
 use redfence_testing::{DEADLINE, Proxy, eventually, live};
 use tokio::time::{sleep, timeout};
@@ -86,22 +87,59 @@ async fn holders_outlast_slow_replies_and_silent_connections(kind: BackendKind) 
 #[live(on = BackendKind::except(&[PostgresStore]), within = HOLD * 2)]
 #[ignore = "long"]
 async fn holders_outlast_connections_that_fall_silent_after_a_reply(kind: BackendKind) {
-    // These need too many round trips to reconnect: ZooKeeper's client sets its watches again before it resends.
-    let reconnects_slowly = matches!(kind, Sentinel | BackendKind::ZooKeeper);
-    let delay = if reconnects_slowly { Duration::from_secs(1) } else { delay(kind) };
-    let hold = |half_delays: u32| {
-        let abandon = async move |deployment: &Deployment| {
-            let requests = || deployment.proxies().map(Proxy::carried).sum::<usize>();
-            let before = requests();
-            eventually(TTL, || requests() > before).await;
-            sleep(delay * half_delays / 2).await;
-            deployment.proxies().for_each(Proxy::abandon);
-        };
-        hold_while_slow(kind, delay, abandon)
+    let delay = delay(kind);
+    // On Sentinel, an extension takes three round trips, and these moments cover the time from one to the next.
+    let moments = if kind == Sentinel { Vec::from_iter(1..=14) } else { vec![2, 3, 5] };
+    let hold = |half_delays| hold_while_slow(kind, delay, fall_silent_after(delay * half_delays / 2));
+    join_all(moments.into_iter().map(hold)).await;
+}
+
+/// A remote holder extends at each third of the validity, which leaves it less time than an automatic extension has.
+#[live(on = [BackendKind::ZooKeeper], within = HOLD * 2)]
+#[ignore = "long"]
+async fn heartbeats_outlast_connections_that_fall_silent_after_a_reply(kind: BackendKind) {
+    let delay = Duration::from_secs(1);
+    let hold = async |half_delays: u32| {
+        let deployment = Deployment::start(kind, Topology::Smallest);
+        Client::connected(&deployment).await;
+        let Client::Locks(locks) = default_client(&deployment).await else { unreachable!("not a store") };
+        let mut holders = Vec::new();
+        for number in 0..HOLDERS {
+            holders.push(guard_with_heartbeats(&locks, &format!("guard/{number}")).await);
+        }
+        expect_no_loss(&deployment, holders, delay, fall_silent_after(delay * half_delays / 2)).await;
     };
-    // On Sentinel, later moments can cost a lease, as the manual says.
-    let moments: &[u32] = if kind == Sentinel { &[3] } else { &[2, 3, 5] };
-    join_all(moments.iter().copied().map(hold)).await;
+    join_all([2, 3, 5].map(hold)).await;
+}
+
+#[live(on = [Sentinel, Cluster])]
+#[ignore = "long"]
+async fn a_member_that_was_slow_is_reconnected_although_no_request_waits_that_long(kind: BackendKind) {
+    let deployment = Deployment::start(kind, Topology::Smallest);
+    Client::connected(&deployment).await;
+    let Client::Locks(locks) = default_client(&deployment).await else { unreachable!("not a store") };
+    let request = locks.lock("slow").auto_extend(false).ttl(TTL * 10);
+    let guard = request.timeout(DEADLINE).acquire().await.expect("free");
+    deployment.proxies().for_each(|proxy| proxy.delay(Duration::ZERO, delay(kind)));
+    guard.extend(TTL * 10).await.expect("every server has answered");
+    // Until then, the extension makes all requests to the members wait longer.
+    sleep(reply_limit(Ttl::MAX) * 5).await;
+
+    deployment.proxies().for_each(Proxy::abandon);
+    deployment.proxies().for_each(|proxy| proxy.delay(Duration::ZERO, Duration::ZERO));
+    let other = locks.lock("other").timeout(DEADLINE).await.expect("a new connection to each member");
+    assert_eq!(other.release().await.outcome, ReleaseOutcome::Released);
+}
+
+/// Lets all connections die this long after the next request.
+fn fall_silent_after(wait: Duration) -> impl AsyncFnOnce(&Deployment) {
+    async move |deployment: &Deployment| {
+        let requests = || deployment.proxies().map(Proxy::carried).sum::<usize>();
+        let before = requests();
+        eventually(TTL, || requests() > before).await;
+        sleep(wait).await;
+        deployment.proxies().for_each(Proxy::abandon);
+    }
 }
 
 #[live(on = [BackendKind::RedisStore])]
@@ -140,17 +178,25 @@ async fn hold_while_slow(
     let deployment = Deployment::start(kind, Topology::Smallest);
     Client::connected(&deployment).await;
     let holders = start_holders(&deployment).await;
+    expect_no_loss(&deployment, holders, delay, break_connections).await;
+}
 
+async fn expect_no_loss(
+    deployment: &Deployment,
+    holders: Vec<Holder>,
+    delay: Duration,
+    break_connections: impl AsyncFnOnce(&Deployment),
+) {
     let slow_down = || deployment.proxies().for_each(|proxy| proxy.delay(Duration::ZERO, delay));
     slow_down();
     let breakage = async {
         sleep(BREAKAGE_AT).await;
-        break_connections(&deployment).await;
+        break_connections(deployment).await;
         slow_down();
     };
     let (outcomes, ()) = tokio::join!(join_all(holders), breakage);
     let losses: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
-    assert!(losses.is_empty(), "{} losses on {kind:?}: {losses:?}", losses.len());
+    assert!(losses.is_empty(), "{} losses on {:?}: {losses:?}", losses.len(), deployment.kind);
 }
 
 async fn default_client(deployment: &Deployment) -> Client {
@@ -184,6 +230,25 @@ async fn guard(locks: &DistributedLock, name: &str) -> Holder {
     async move {
         if let Ok(reason) = timeout(HOLD, guard.lost()).await {
             return Err(format!("guard: {reason}"));
+        }
+        check_release(guard.release().await.outcome)
+    }
+    .boxed_local()
+}
+
+/// Extends as a server does for a remote holder, on a back end without portable leases.
+async fn guard_with_heartbeats(locks: &DistributedLock, name: &str) -> Holder {
+    let guard = locks.lock(name).ttl(TTL).auto_extend(false).timeout(DEADLINE).acquire().await.expect("free");
+    let validity = guard.remaining();
+    async move {
+        let heartbeats = async {
+            while !guard.remaining().is_zero() {
+                sleep(guard.remaining().saturating_sub(validity * 2 / 3).max(TTL / 50)).await;
+                let _ = guard.extend(TTL).await;
+            }
+        };
+        if timeout(HOLD, heartbeats).await.is_ok() {
+            return Err("guard: expired".to_owned());
         }
         check_release(guard.release().await.outcome)
     }

@@ -11,15 +11,11 @@ use crate::nodes::Service;
 /// The shortest interval that the library accepts.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A ZooKeeper server grants at most 40 s by default, whatever the TTL.
-const MAX_ZOOKEEPER_INTERVAL: Duration = Duration::from_secs(3);
-
 /// The extension interval, or `None` for the library's default. The command is signalled `notice` before the lease ends.
 pub(super) fn interval(backend: Option<&str>, args: &RunArgs, notice: Duration) -> Option<Duration> {
-    // On ZooKeeper, a lease is valid for only half of the TTL. The default would extend it only just
-    // before the command's grace period, and a leader election can take longer.
+    // On ZooKeeper, the default already leaves time for an election before the command's grace period.
     if matches!(backend.map(Service::parse), Some(Ok(Service::ZooKeeper(_)))) {
-        return Some((args.ttl / 12).clamp(MIN_INTERVAL, MAX_ZOOKEEPER_INTERVAL));
+        return None;
     }
     // Here the TTL of the grant covers the minimum hold, which each extension would begin anew.
     if !args.min_hold.is_zero() && (backend.is_some() || args.outage_timeout.is_some()) {
@@ -49,9 +45,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_on_zookeeper_is_extended_early() {
-        assert_eq!(seconds(Some("zookeeper://a"), "--ttl=12s"), Some(1));
-        assert_eq!(seconds(Some("zookeeper://a"), "--ttl=600s"), Some(3));
+    fn a_lock_on_zookeeper_keeps_the_default_interval() {
+        assert_eq!(seconds(Some("zookeeper://a"), "--ttl=30s"), None);
     }
 
     #[test]
