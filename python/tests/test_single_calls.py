@@ -3,6 +3,7 @@
 import json
 import signal
 import subprocess
+import time
 from contextlib import contextmanager
 from urllib.parse import quote
 
@@ -139,7 +140,10 @@ def test_the_end_of_a_hold_leaves_a_lock_that_another_session_has_extended(rf, o
     with on_stdio() as other, on_stdio("--max-hold=3s") as first:
         lock = first.call("lock_acquire", resource=key, purpose="test")["lock_id"]
         assert other.call("lock_extend", lock_id=lock)["released_by_itself_after_s"] == 300
-        eventually(lambda: any("lost" in held for held in first.call("lock_list", prefix=key)["locks_held"]))
+        # Without a pause, so that a call reports the loss while the server still asks the nodes about the lock.
+        until = time.monotonic() + LIMIT
+        while not any("lost" in held for held in first.call("memory_read", key=key)["locks_held"]):
+            assert time.monotonic() < until
         with pytest.raises(redfence.Busy):
             rf.acquire(key, wait=1)
 

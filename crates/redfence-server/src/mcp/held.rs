@@ -36,11 +36,13 @@ pub(super) struct AcquireCall {
 pub(super) struct SessionLease {
     leases: Arc<LocalLeases>,
     held: Arc<LocalLease>,
+    /// False once it is left to [`end_hold`].
+    releases_on_drop: bool,
 }
 
 impl SessionLease {
     pub(super) fn new(leases: &Arc<LocalLeases>, held: Arc<LocalLease>) -> Self {
-        Self { leases: Arc::clone(leases), held }
+        Self { leases: Arc::clone(leases), held, releases_on_drop: true }
     }
 }
 
@@ -54,7 +56,9 @@ impl Deref for SessionLease {
 
 impl Drop for SessionLease {
     fn drop(&mut self) {
-        self.leases.abandon(&self.held);
+        if self.releases_on_drop {
+            self.leases.abandon(&self.held);
+        }
     }
 }
 
@@ -65,7 +69,7 @@ async fn end_hold(locks: DistributedLock, leases: Arc<LocalLeases>, all: Vec<Arc
     if Overview::of(&nodes, locks.quorum()).remaining.is_some_and(|left| left > all[0].options.ttl) {
         leases.forget(&all);
     } else {
-        leases.abandon(&all[0]);
+        all.iter().for_each(|held| leases.abandon(held));
     }
 }
 
@@ -79,7 +83,24 @@ pub(super) struct LockHandle {
     reads: LockReads,
     /// A loss that the nodes have reported before the renewal noticed it.
     lost: Option<LostReason>,
-    tasks: Vec<AbortOnDropHandle<()>>,
+    /// Runs [`end_hold`].
+    timer: Option<AbortOnDropHandle<()>>,
+    /// Each releases one of the two locks when the other has ended.
+    links: Vec<AbortOnDropHandle<()>>,
+}
+
+impl Drop for LockHandle {
+    /// After the hold, only [`end_hold`] may release the lock. It may still be asking the nodes.
+    fn drop(&mut self) {
+        if let Some(timer) = self.timer.take()
+            && self.hold.is_over()
+        {
+            timer.detach();
+            for lease in std::iter::once(&mut self.held).chain(&mut self.file_lock) {
+                lease.releases_on_drop = false;
+            }
+        }
+    }
 }
 
 impl LockHandle {
@@ -96,18 +117,19 @@ impl LockHandle {
             async move { leases.abandon(&held) }
         };
         let all = std::iter::once(&held).chain(&file_lock).map(|lease| Arc::clone(&lease.held)).collect();
-        let mut tasks = vec![hold.on_expiry(end_hold(locks, Arc::clone(&held.leases), all))];
+        let timer = Some(hold.on_expiry(end_hold(locks, Arc::clone(&held.leases), all)));
+        let mut links = Vec::new();
         // The two locks end together, even while the model makes no call.
         for (first, second) in file_lock.iter().flat_map(|file_lock| [(&held, file_lock), (file_lock, &held)])
         {
             let first = first.lease.clone();
             let release_second = release(second);
-            tasks.push(AbortOnDropHandle::new(tokio::spawn(async move {
+            links.push(AbortOnDropHandle::new(tokio::spawn(async move {
                 first.lost().await;
                 release_second.await;
             })));
         }
-        Self { held, file_lock, hold, request, reads: LockReads::default(), lost: None, tasks }
+        Self { held, file_lock, hold, request, reads: LockReads::default(), lost: None, timer, links }
     }
 
     pub(super) fn leases(&self) -> Vec<Lease> {
@@ -219,8 +241,9 @@ impl HeldLocks {
     /// Takes out a lock that the caller will release.
     pub(super) fn remove(&mut self, id: &str) -> Option<LockHandle> {
         let mut handle = self.handles.remove(id).filter(|handle| handle.lost_reason().is_none())?;
+        handle.timer = None;
         // Otherwise the release of one lock would abandon the other.
-        handle.tasks.clear();
+        handle.links.clear();
         Some(handle)
     }
 

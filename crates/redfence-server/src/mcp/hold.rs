@@ -41,7 +41,7 @@ impl HoldDeadline {
         }
     }
 
-    fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.remaining().is_zero()
     }
 
