@@ -309,7 +309,10 @@ async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
         let nodes = volatile_nodes();
         let flush = || nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
         let subscribers = || nodes[0].ask::<(String, u64)>(&["PUBSUB", "NUMSUB", "redfence:holders:0"]).1;
-        let holder = client(&nodes);
+        warm_up(&client(&nodes)).await;
+        // A late reply can show the flush to the holder, whose own bootstrap would then replace the roll call.
+        let holder = short_wait_builder(&nodes).auto_join(false).build().expect("a lock");
+        eventually(SHORT_DEADLINE, || subscribers() == 0).await;
         let request = holder.lock(NAME).ttl(DAY);
         let lease: Box<dyn Send> = if is_portable {
             Box::new(request.acquire_portable().await.expect("free"))
