@@ -20,6 +20,9 @@ use crate::service::reads::LockReads;
 /// How many losses wait for the next call of their agent. The oldest are dropped.
 const MAX_UNREPORTED_LOSSES: usize = 1_000;
 
+/// How many IDs of lost locks a session remembers. The nodes are asked about older ones.
+const MAX_ENDED: usize = 1_000;
+
 /// How many locks one session can hold. Every result lists them.
 pub(super) const MAX_LOCKS: usize = 100;
 
@@ -187,6 +190,8 @@ pub(super) struct HeldLocks {
     handles: BTreeMap<String, LockHandle>,
     pending: Vec<Weak<AcquireCall>>,
     lost: UnreportedLosses,
+    /// The IDs of locks that were lost before the end of their hold, and so cannot continue in another session.
+    ended: VecDeque<String>,
 }
 
 impl HeldLocks {
@@ -222,9 +227,9 @@ impl HeldLocks {
         true
     }
 
-    /// Whether this session has acquired the lock with this ID, and has not yet reported its end.
-    pub(super) fn contains(&self, id: &str) -> bool {
-        self.handles.contains_key(id)
+    /// Whether this session can tell without the nodes if the lock with this ID is held.
+    pub(super) fn knows(&self, id: &str) -> bool {
+        self.handles.contains_key(id) || self.ended.iter().any(|ended| ended == id)
     }
 
     /// Takes out all locks that are not lost.
@@ -284,6 +289,10 @@ impl HeldLocks {
             if let Some(reason) = handle.lost_reason() {
                 let loss = json!({ "lock_id": id, "resource": lock_name, "lost": reason.to_string() });
                 self.lost.add(agent, loss);
+                if reason != LostReason::MaxHold {
+                    self.ended.push_front(id.clone());
+                    self.ended.truncate(MAX_ENDED);
+                }
                 return false;
             }
             if handle.belongs_to(id, caller) {

@@ -18,7 +18,7 @@ impl Session {
     /// Looks up the `lock_id` of this call on the nodes, unless this session has acquired it.
     pub(super) async fn borrow_lock(&mut self) -> Result<(), Refusal> {
         let Some(id) = &self.caller.lock_id else { return Ok(()) };
-        if !self.held().contains(id) {
+        if !self.held().knows(id) {
             self.borrowed = Box::pin(BorrowedLock::resume(&self.service, &self.client, id)).await?;
         }
         Ok(())
