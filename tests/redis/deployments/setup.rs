@@ -44,7 +44,8 @@ pub(crate) fn namespace_user() -> String {
     let lock = rights(include_str!("../../../docs/backends.md"), "ACL SETUSER locks on ");
     let group = rights(include_str!("../../../docs/deployments.md"), "ACL SETUSER locks ");
     let store = "+hget +hexists +hincrby +hsetnx +zrangebylex +zlexcount +script|load +config|get";
-    format!("app on >secret ~app:* &app:* {lock} {group} {store}")
+    // A roll call that reaches a client counts the subscribers, if it may.
+    format!("app on >secret ~app:* &app:* {lock} {group} {store} +pubsub")
 }
 
 /// Checks that the ACL denied nothing, and that every key is in the namespace `app:`.
