@@ -97,12 +97,11 @@ async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
     // Collect the commands that the nodes have executed.
     let mut executed = BTreeSet::new();
     for node in nodes.iter() {
-        // The manual lists two rights as optional. The client library sends CLIENT SETINFO, and a roll call that
-        // reaches a client sends PUBSUB NUMSUB. Both continue after a denial. Redis 6 logs no subcommand.
-        let optional = ["client|setinfo", "\"client\"", "pubsub|numsub", "\"pubsub\""];
-        let is_optional = |entry: &str| optional.iter().any(|command| entry.contains(command));
+        // The client library sends CLIENT SETINFO, and continues if that is denied. Redis 6 logs no
+        // subcommand.
+        let is_setinfo = |entry: &str| entry.contains("client|setinfo") || entry.contains("\"client\"");
         let refused: Vec<redis::Value> = node.ask(&["ACL", "LOG"]);
-        let denied: Vec<_> = refused.iter().filter(|entry| !is_optional(&format!("{entry:?}"))).collect();
+        let denied: Vec<_> = refused.iter().filter(|entry| !is_setinfo(&format!("{entry:?}"))).collect();
         assert!(denied.is_empty(), "{denied:?}");
         let stats: String = node.ask(&["INFO", "commandstats"]);
         let name = |line: &str| Some(line.strip_prefix("cmdstat_")?.split(':').next()?.to_owned());
