@@ -106,6 +106,11 @@ impl NodeError {
         !matches!(self, Self::Unreachable(_) | Self::NoAnswer(_) | Self::Other(_))
     }
 
+    /// Whether the node answered with this error.
+    pub(crate) const fn is_refusal(&self) -> bool {
+        !matches!(self, Self::Unreachable(_) | Self::NoAnswer(_))
+    }
+
     /// Whether the lock's key is a string without a TTL. Another name would then not exclude the library that may hold it.
     #[doc(hidden)]
     pub fn is_key_without_ttl(&self) -> bool {

@@ -44,8 +44,7 @@ pub(crate) fn namespace_user() -> String {
     let lock = rights(include_str!("../../../docs/backends.md"), "ACL SETUSER locks on ");
     let group = rights(include_str!("../../../docs/deployments.md"), "ACL SETUSER locks ");
     let store = "+hget +hexists +hincrby +hsetnx +zrangebylex +zlexcount +script|load +config|get";
-    // A roll call that reaches a client counts the subscribers, if it may.
-    format!("app on >secret ~app:* &app:* {lock} {group} {store} +pubsub")
+    format!("app on >secret ~app:* &app:* {lock} {group} {store}")
 }
 
 /// Checks that the ACL denied nothing, and that every key is in the namespace `app:`.

@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use redfence::lock::clock::{Entropy, SystemEntropy};
 use redfence::lock::report::{NodeAnswer, NodeError};
-use redfence::lock::{Availability, FirstStart};
+use redfence::lock::{Availability, FirstStart, JoinStep};
 use redfence::{DistributedLock, LockBuilder, LockGuard, Owner};
 use redfence_proto::node::keys::NODE_RECORD;
 use redfence_proto::node::lua::{INDEX, QUARANTINE};
+use redis::aio::PubSub;
 
 use crate::live::joins::without_persistence;
 use crate::live::nodes_restart::extend_with_retries;
 use crate::live::setup::{LONG_TTL, NAME, assert_held, builder, epoch, hold_everywhere, warm_up};
 use crate::live::support::{
-    Cluster, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, eventually, live, log, require_redis_cli,
+    Cluster, DEADLINE, Flow, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, eventually, live, log,
+    require_redis_cli,
 };
 use crate::live::tokens::assert_token_rises;
 
@@ -339,4 +341,47 @@ async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
             .release()
             .await;
     }
+}
+
+/// Subscribes to the roll calls of each node, as a holder does.
+async fn attend_roll_calls(nodes: &Cluster) -> Vec<PubSub> {
+    let mut subscriptions = Vec::new();
+    for url in nodes.urls() {
+        let client = redis::Client::open(url).expect("a URL");
+        let mut subscription = client.get_async_pubsub().await.expect("a connection");
+        subscription.subscribe("redfence:holders:0").await.expect("a subscription");
+        subscriptions.push(subscription);
+    }
+    subscriptions
+}
+
+#[live]
+async fn a_roll_call_without_a_timely_answer_starts_no_bootstrap() {
+    let nodes = volatile_nodes();
+    nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
+    let _holder = attend_roll_calls(&nodes).await;
+    let proxies = Proxy::before_each(&nodes);
+    proxies.iter().for_each(|proxy| proxy.set(Flow::DelayWord("NUMSUB", DAY), Flow::Pass));
+    let newcomer = builder(proxies.iter().map(Proxy::url)).max_rejoin_wait(DAY).build().expect("a lock");
+    let admin = newcomer.admin();
+    let mut steps = Vec::new();
+    let is_repeated = || proxies.iter().any(|proxy| proxy.requests_of("PUBLISH") > 1);
+    tokio::select! {
+        _ = admin.join(|step| steps.push(step)) => {}
+        () = eventually(DEADLINE, is_repeated) => {}
+    }
+    assert!(!steps.iter().any(|step| matches!(step, JoinStep::Claim(_))), "{steps:?}");
+}
+
+#[live]
+async fn a_roll_call_at_voters_sends_no_command_that_the_documented_user_lacks() {
+    let nodes = volatile_nodes();
+    warm_up(&client(&nodes)).await;
+    let _holder = attend_roll_calls(&nodes).await;
+    let proxies = Proxy::before_each(&nodes);
+    let newcomer = builder(proxies.iter().map(Proxy::url)).build().expect("a lock");
+    newcomer.admin().join(|_| {}).await.expect("Redis nodes");
+    let requests_of = |name| proxies.iter().map(|proxy| proxy.requests_of(name)).sum::<usize>();
+    assert!(requests_of("PUBLISH") > 0);
+    assert_eq!(requests_of("PUBSUB"), 0);
 }

@@ -122,16 +122,15 @@ impl Node {
         self.context.layout.own(format_args!("{}{database}", super::notifications::HOLDERS))
     }
 
-    /// Whether a message on that channel reaches a client that has subscribed to it. False if the node does not say.
-    pub(crate) async fn has_holders(&self) -> bool {
-        let channel = self.holders_channel();
-        let receivers = self.query::<u64>(("PUBLISH", &channel, "")).await.unwrap_or(0);
-        if receivers == 0 {
-            return false;
-        }
-        // The receivers include monitors that have subscribed to a pattern. If the ACL denies this count, they all stay holders.
-        let subscribers = self.query::<(String, u64)>(("PUBSUB", "NUMSUB", &channel)).await;
-        !matches!(subscribers, Ok((_, 0)))
+    /// Sends a message on that channel, and counts its receivers. They include monitors of a pattern.
+    pub(crate) async fn call_roll(&self) -> Result<u64, NodeError> {
+        self.query(("PUBLISH", self.holders_channel(), "")).await
+    }
+
+    /// Counts the clients that have subscribed to that channel by name.
+    pub(crate) async fn count_holders(&self) -> Result<u64, NodeError> {
+        let (_, count): (String, u64) = self.query(("PUBSUB", "NUMSUB", self.holders_channel())).await?;
+        Ok(count)
     }
 
     /// Reads these keys. One that cannot be read has an error as its value.

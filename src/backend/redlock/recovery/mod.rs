@@ -3,6 +3,7 @@
 mod joins;
 mod newcomers;
 mod rejoin;
+mod roll_call;
 
 pub(crate) use joins::Joins;
 pub use rejoin::JoinStep;

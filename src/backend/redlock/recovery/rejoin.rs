@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::Instrument;
 
 use super::newcomers::Newcomers;
+use super::roll_call::{Reply, with_roll_call};
 use crate::backend::redlock::nodes::{Cluster, JoinOptions};
 use crate::lease::report::NodeError;
 use crate::proto::connection::servers::Departures;
 use crate::proto::primitives::role::Role;
 use crate::proto::rejoin::{
-    self, Availability, Command, Entry, History, JoinOutcome, Kind, Lineage, Rejoin, Response, Seen, Sequel,
-    Series, Step, Survey,
+    self, Availability, Command, Entry, JoinOutcome, Kind, Lineage, Rejoin, Response, Seen, Sequel, Series,
+    Step, Survey,
 };
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
@@ -118,7 +119,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
                 tracing::info!(%outcome, "nodes joined");
                 self.stand_ins.clear();
             }
-            let refusing = self.refused.iter().filter(|(_, error)| is_refusal(error)).map(|(node, _)| *node);
+            let refusing = self.refused.iter().filter(|(_, error)| error.is_refusal()).map(|(node, _)| *node);
             let chance = || self.cluster.entropy.chance();
             match self.series.conclude(outcome, refusing.collect(), self.join_options.without, chance) {
                 Sequel::Run => {}
@@ -232,9 +233,11 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
                 if let Some(response) = response {
                     return (id, (Ok((response, None)), false));
                 }
-                // Both share a round trip, so that the first use of the nodes takes no longer.
                 let executing = execute(cluster, id, (command, lineage), round, reconnects);
-                (id, join(executing, async { calls_roll && call_roll(cluster, id).await }).await)
+                if calls_roll {
+                    return (id, with_roll_call(cluster, &cluster.nodes[id.index()], executing).await);
+                }
+                (id, (executing.await, false))
             });
         }
         loop {
@@ -244,7 +247,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
             }
             self.refused.remove(&id);
             let (response, history) = response.unwrap_or_else(|error| {
-                if is_refusal(&error) && matches!(step, Some(JoinStep::Raise(_))) {
+                if error.is_refusal() && matches!(step, Some(JoinStep::Raise(_))) {
                     self.stragglers.insert(id);
                 }
                 self.refused.insert(id, error);
@@ -266,24 +269,13 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
     }
 }
 
-async fn call_roll(cluster: &Cluster, id: NodeId) -> bool {
-    let node = &cluster.nodes[id.index()];
-    let own = Arc::clone(node);
-    cluster.with_timeout(node, async move { own.has_holders().await }).await.unwrap_or(false)
-}
-
-/// Whether the node answered with this error.
-fn is_refusal(error: &NodeError) -> bool {
-    !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_))
-}
-
 fn execute(
     cluster: &Cluster,
     id: NodeId,
     (command, lineage): (Command, Option<Lineage>),
     round: Departures,
     reconnects: bool,
-) -> BoxFuture<'_, Result<(Response, Option<History>), NodeError>> {
+) -> BoxFuture<'_, Reply> {
     Box::pin(async move {
         let node = &cluster.nodes[id.index()];
         if let Command::Write { entries, .. } = &command {

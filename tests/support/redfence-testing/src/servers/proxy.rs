@@ -36,6 +36,8 @@ pub enum Flow {
     Refuse,
     /// A chunk that opens a TLS handshake arrives this much later.
     DelayHandshake(Duration),
+    /// A chunk that contains this word arrives this much later.
+    DelayWord(&'static str, Duration),
 }
 
 impl Flow {
@@ -43,6 +45,7 @@ impl Flow {
         match self {
             Self::Delay(delay) => Some(delay),
             Self::DelayHandshake(delay) if matches!(bytes, [0x16, 3, 1, _, _, 1, ..]) => Some(delay),
+            Self::DelayWord(word, delay) if String::from_utf8_lossy(bytes).contains(word) => Some(delay),
             _ => None,
         }
     }
@@ -497,7 +500,7 @@ impl ChunkWriter {
                 _ if self.due(flow).is_some_and(|due| due > Instant::now()) => return Ok(()),
                 Flow::Refuse => return Err(ConnectionBroken),
                 Flow::Lose => self.has_gap = true,
-                Flow::Pass | Flow::Delay(_) | Flow::DelayHandshake(_) => {
+                Flow::Pass | Flow::Delay(_) | Flow::DelayHandshake(_) | Flow::DelayWord(..) => {
                     self.to.write_all(&chunk.bytes).await.map_err(|_| ConnectionBroken)?
                 }
             }
