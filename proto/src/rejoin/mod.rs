@@ -110,7 +110,7 @@ pub struct Rejoin<const MAX: usize = MAX_NODES> {
     catch_up_epoch: Option<u64>,
     /// The lineage to send with the current raises or admissions.
     lineage: Option<Lineage>,
-    /// Whether the roll call of the latest probe has reached a client.
+    /// Whether the roll call of the latest probe may have reached a holder.
     has_found_holder: bool,
     /// When this run began to wait for such a client.
     awaits_holder_since: Option<Timestamp>,
@@ -219,7 +219,7 @@ impl<const MAX: usize> Rejoin<MAX> {
         is_first_probe && settings.quarantine(settings.remembered) == 0
     }
 
-    /// Reports that a node's roll call has reached a client. Call it before [`handle`](Self::handle).
+    /// Reports that the roll call may have reached a holder. Call it before the last [`handle`](Self::handle) of the probe.
     pub fn note_holder(&mut self) {
         self.has_found_holder |= self.calls_roll() && !mutated!(self.plan().mutants, NoRollCall);
     }

@@ -306,6 +306,20 @@ async fn a_subscriber_to_a_pattern_does_not_delay_the_first_use() {
 }
 
 #[live]
+async fn a_subscriber_to_a_pattern_at_a_lone_voter_does_not_delay_the_bootstrap() {
+    let nodes = Cluster::start(3);
+    rejoin(&nodes).await;
+    nodes.iter().skip(1).for_each(|node| node.restart(Restart::KeepData));
+    let monitor = redis::Client::open(nodes.urls()[0].as_str()).expect("a URL");
+    let mut monitor = monitor.get_async_pubsub().await.expect("a connection");
+    monitor.psubscribe("*").await.expect("a subscription");
+    let mut steps = Vec::new();
+    let joined = client(&nodes).admin().join(|step| steps.push(step)).await.expect("Redis nodes");
+    assert!(nodes.iter().all(RedisServer::votes), "{joined:?}");
+    assert!(!steps.iter().any(|step| matches!(step, JoinStep::Wait(_))), "{steps:?}");
+}
+
+#[live]
 async fn a_new_client_of_flushed_nodes_waits_only_for_a_connected_holder() {
     for is_portable in [false, true] {
         let nodes = volatile_nodes();

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::Instrument;
 
 use super::newcomers::Newcomers;
-use super::roll_call::{Reply, with_roll_call};
+use super::roll_call::{RollCall, call_roll};
 use crate::backend::redlock::nodes::{Cluster, JoinOptions};
 use crate::lease::report::NodeError;
 use crate::proto::connection::servers::Departures;
 use crate::proto::primitives::role::Role;
 use crate::proto::rejoin::{
-    self, Availability, Command, Entry, JoinOutcome, Kind, Lineage, Rejoin, Response, Seen, Sequel, Series,
-    Step, Survey,
+    self, Availability, Command, Entry, History, JoinOutcome, Kind, Lineage, Rejoin, Response, Seen, Sequel,
+    Series, Step, Survey,
 };
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
@@ -231,20 +231,17 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
             let calls_roll = rejoin.calls_roll();
             open.push(async move {
                 if let Some(response) = response {
-                    return (id, (Ok((response, None)), false));
+                    return (id, (Ok((response, None)), Ok(0)));
                 }
+                // Both share a round trip, so that the first use of the nodes takes no longer.
                 let executing = execute(cluster, id, (command, lineage), round, reconnects);
-                if calls_roll {
-                    return (id, with_roll_call(cluster, &cluster.nodes[id.index()], executing).await);
-                }
-                (id, (executing.await, false))
+                let calling = async { if calls_roll { call_roll(cluster, id).await } else { Ok(0) } };
+                (id, join(executing, calling).await)
             });
         }
+        let mut roll_call = RollCall::default();
         loop {
-            let (id, (response, has_holder)) = open.next().await?;
-            if has_holder {
-                rejoin.note_holder();
-            }
+            let (id, (response, receivers)) = open.next().await?;
             self.refused.remove(&id);
             let (response, history) = response.unwrap_or_else(|error| {
                 if error.is_refusal() && matches!(step, Some(JoinStep::Raise(_))) {
@@ -257,6 +254,10 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
                 && !self.stand_ins.contains_key(&id)
             {
                 self.newcomers.note(id, probe);
+            }
+            roll_call.note(id, &response, receivers);
+            if open.is_empty() && roll_call.may_have_holder(cluster).await {
+                rejoin.note_holder();
             }
             if let Some(history) = history {
                 rejoin.learn(id, history);
@@ -275,7 +276,7 @@ fn execute(
     (command, lineage): (Command, Option<Lineage>),
     round: Departures,
     reconnects: bool,
-) -> BoxFuture<'_, Reply> {
+) -> BoxFuture<'_, Result<(Response, Option<History>), NodeError>> {
     Box::pin(async move {
         let node = &cluster.nodes[id.index()];
         if let Command::Write { entries, .. } = &command {
