@@ -42,7 +42,7 @@ class Windows(unittest.TestCase):
 
     def test_the_example_of_the_readme_counts_to_300(self):
         readme = README.read_text(encoding="utf-8")
-        [example, _] = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+        [example] = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
         done = run(sys.executable, "-c", example)
         self.assertEqual(done.stdout.strip(), "300", done.stderr)
 
