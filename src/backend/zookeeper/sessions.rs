@@ -230,7 +230,7 @@ impl Sessions {
 
     async fn report(&self, error: &Error, path: &str, deadline: Timestamp) -> Report {
         let error = node_error(error, &self.absolute(path));
-        if !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_)) {
+        if error.is_refusal() {
             return self.ensemble_report(error);
         }
         let limit = deadline.since(self.clock.now()).min(self.node_timeout / 5);

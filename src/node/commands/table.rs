@@ -51,7 +51,7 @@ pub(super) const TABLE: &[Command] = &[
     row("zrank", 3, sorted_sets::zrank, &[Scripts], "find a position in either"),
     row("zrangebylex", -4, sorted_sets::zrangebylex, &[Store], "list a page of keys"),
     row("zlexcount", 4, sorted_sets::zlexcount, &[Store], "count keys"),
-    row("publish", 3, pubsub::publish, &[Scripts], "announce a release"),
+    row("publish", 3, pubsub::publish, &[Lock, Scripts], "announce a release, send a roll call"),
     row("subscribe", -2, pubsub::subscribe, &[Lock], "wait for a release").flags(NO_SCRIPT | SUBSCRIBED),
     row("unsubscribe", -1, pubsub::unsubscribe, &[Lock], "stop waiting").flags(NO_SCRIPT | SUBSCRIBED),
     row("pubsub|channels", 2, pubsub::channels, &[Tests], "see who is still waiting"),

@@ -276,8 +276,7 @@ impl NodePipeline {
             drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 self.measure(request, answer, now);
             })));
-            answered |=
-                !matches!(answer, NodeAnswer::Failed(NodeError::NoAnswer(_) | NodeError::Unreachable(_)));
+            answered |= !matches!(answer, NodeAnswer::Failed(error) if !error.is_refusal());
             if let NodeAnswer::Failed(
                 NodeError::Replica(_) | NodeError::NewerFormat(_) | NodeError::Other(_),
             ) = answer
