@@ -21,6 +21,7 @@ mod progress;
 mod recovery;
 mod reports;
 mod retries;
+mod roll_call;
 mod round_trips;
 mod scripted;
 mod slow_nodes;

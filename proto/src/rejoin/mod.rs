@@ -32,6 +32,7 @@ mod message;
 mod moves;
 pub mod node;
 pub(crate) mod plan;
+mod roll_call;
 mod roster;
 mod schedule;
 mod seat;
@@ -54,6 +55,7 @@ pub use lineage::{History, Lineage};
 pub use message::{Command, Entry, Kind, Page, Probe, Response};
 pub use moves::Destination;
 pub use plan::{JoinOutcome, Plan, Start, Step};
+pub use roll_call::{RollCall, Subscribers};
 pub use schedule::{Goal, Schedule, Seen};
 pub use seat::{Seat, Seating};
 pub use series::{Sequel, Series};
@@ -219,9 +221,11 @@ impl<const MAX: usize> Rejoin<MAX> {
         is_first_probe && settings.quarantine(settings.remembered) == 0
     }
 
-    /// Reports that the roll call may have reached a holder. Call it before the last [`handle`](Self::handle) of the probe.
-    pub fn note_holder(&mut self) {
-        self.has_found_holder |= self.calls_roll() && !mutated!(self.plan().mutants, NoRollCall);
+    /// Takes the answers to the roll call. Call it before the last [`handle`](Self::handle) of the probe.
+    pub fn note_roll_call(&mut self, roll_call: RollCall) {
+        if self.calls_roll() && !mutated!(self.plan().mutants, NoRollCall) {
+            self.has_found_holder |= roll_call.may_have_holder();
+        }
     }
 
     /// Supplies the wall clock in microseconds, and the largest token that this client has seen. Call it

@@ -47,11 +47,22 @@ impl Caller {
         ttl: Duration,
         wait: Duration,
     ) -> Option<LeaseHandle> {
+        let (handle, _) = self.acquire_portable(lock_name, ttl, wait).await?;
+        Some(handle)
+    }
+
+    /// Like [`acquire`](Self::acquire), but also returns the lease.
+    pub(crate) async fn acquire_portable(
+        &self,
+        lock_name: &'static str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Option<(LeaseHandle, PortableLease)> {
         let started_at = self.log.now();
         let lease = self.locks.lock(lock_name).ttl(ttl).timeout(wait).acquire_portable().await.ok()?;
         let handle = LeaseHandle { lock_name, owner: lease.owner(), token: lease.token(), ttl };
         self.log_validity(handle, started_at, lease.valid_until());
-        Some(handle)
+        Some((handle, lease))
     }
 
     /// Checks the lease, as a server does that sees its handle for the first time.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
@@ -170,6 +170,7 @@ pub(super) struct CaptureContext {
     pub(super) joiner: LastJoiner,
     pub(super) grant_errors: GrantErrors,
     pub(super) evicting: Evicting,
+    pub(super) delays_roll_calls: Arc<AtomicBool>,
 }
 
 /// The node's end of a connection, with its traffic logged.
@@ -184,6 +185,9 @@ pub(crate) struct CapturedStream<S> {
     /// Commands that await their reply, each with the protocol requests that it carries.
     pending: VecDeque<Vec<ServedRequest>>,
     delayed_notifications: Vec<u8>,
+    /// Whether the latest command is a roll call whose answer is to be late.
+    delays_last_reply: bool,
+    delayed_reply: Vec<u8>,
 }
 
 impl<S> CapturedStream<S> {
@@ -201,6 +205,8 @@ impl<S> CapturedStream<S> {
             reply_frames,
             pending,
             delayed_notifications,
+            delays_last_reply: false,
+            delayed_reply: Vec::new(),
         }
     }
 
@@ -214,6 +220,8 @@ impl<S> CapturedStream<S> {
                     .add(self.context.node, LogEvent::ClockRead(node_millis(&self.context.clock)));
                 continue;
             }
+            let is_roll_call = words.first().is_some_and(|name| name == "PUBLISH");
+            self.delays_last_reply = is_roll_call && self.context.delays_roll_calls.load(Ordering::Relaxed);
             let (millis, mut requests) = (node_millis(&self.context.clock), Vec::new());
             for ParsedCall { lock_name, script, call } in call::parse(&words).unwrap_or_default() {
                 self.sequence += 1;
@@ -283,6 +291,19 @@ impl<S> CapturedStream<S> {
         Some(str::from_utf8(replies).ok()?.replace(":0\r\n$0\r\n\r\n", &with_settings).into_bytes())
     }
 
+    /// Takes the answer to a roll call off the end of these replies, and puts the one taken before at their start.
+    fn delay_roll_call(&mut self, replies: &[u8]) -> Option<Vec<u8>> {
+        let delays =
+            self.delays_last_reply && FrameDecoder::default().feed(replies).len() == self.pending.len();
+        if !delays && self.delayed_reply.is_empty() {
+            return None;
+        }
+        // The answer is an integer, which begins with a colon.
+        let end = if delays { replies.iter().rposition(|&byte| byte == b':')? } else { replies.len() };
+        let earlier = std::mem::replace(&mut self.delayed_reply, replies[end..].to_vec());
+        Some([&earlier, &replies[..end]].concat())
+    }
+
     fn log_replies(&mut self, bytes: &[u8]) {
         for frame in self.reply_frames.feed(bytes) {
             if matches!(frame, Frame::Push(_)) {
@@ -335,9 +356,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CapturedStream<S> {
         {
             this.mark_unexecuted(buf);
         }
-        if let Some(bytes) = this.inject_grant_error(buf).or_else(|| this.inject_eviction(buf)) {
+        let altered = this.inject_grant_error(buf).or_else(|| this.inject_eviction(buf));
+        if let Some(bytes) = altered.or_else(|| this.delay_roll_call(buf)) {
             let written = Pin::new(&mut this.stream).poll_write(cx, &bytes)?;
-            assert_eq!(written, Poll::Ready(bytes.len()), "the stream has room for the error");
+            assert_eq!(written, Poll::Ready(bytes.len()), "the stream has room for the replies");
             this.log_replies(buf);
             return Poll::Ready(Ok(buf.len()));
         }

@@ -20,7 +20,7 @@ pub(crate) mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -146,6 +146,7 @@ pub(crate) struct World {
     joiner: LastJoiner,
     grant_errors: GrantErrors,
     evicting: Evicting,
+    delays_roll_calls: Arc<AtomicBool>,
     /// The latest saved dump of each node.
     dumps: BTreeMap<u8, Snapshot>,
     /// A bit for each node whose next host restart only resets the connections, and keeps the server running.
@@ -224,6 +225,7 @@ impl World {
             joiner: LastJoiner::default(),
             grant_errors: GrantErrors::default(),
             evicting: Evicting::default(),
+            delays_roll_calls: Arc::default(),
             dumps: BTreeMap::new(),
             keep_running: Arc::default(),
         };
@@ -276,6 +278,7 @@ impl World {
             joiner: Arc::clone(&self.joiner),
             grant_errors: Arc::clone(&self.grant_errors),
             evicting: Arc::clone(&self.evicting),
+            delays_roll_calls: Arc::clone(&self.delays_roll_calls),
         };
         let connections = Arc::new(AtomicU64::new(0));
         let keep_running = Arc::clone(&self.keep_running);
@@ -402,6 +405,13 @@ impl World {
         self.nodes[usize::from(index)].wipe().expect("a node in memory");
     }
 
+    /// Deletes a node's data. It keeps running, and keeps its connections.
+    pub(crate) fn flush(&mut self, index: u8) {
+        self.command(index, &["FLUSHALL"]);
+        self.log.add(Host::Node(index), LogEvent::Wiped);
+        self.votes.record_loss_of_vote(index, true);
+    }
+
     /// Evicts a lock key, the node record or both, as a node does that is short of memory. It keeps running.
     pub(crate) fn evict(&mut self, index: u8, lock: Option<&str>, record: bool) {
         let host = Host::Node(index);
@@ -476,6 +486,11 @@ impl World {
     pub(crate) fn fail_next_grant(&mut self, index: u8, error: &'static str) {
         self.log_fault(Host::Node(index), format!("its next grant ends with {error}"));
         self.grant_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(Host::Node(index), error);
+    }
+
+    /// While this is set, every node keeps back its answer to a roll call until its next reply to that client.
+    pub(crate) fn delay_roll_calls(&mut self, is_delayed: bool) {
+        self.delays_roll_calls.store(is_delayed, Ordering::Relaxed);
     }
 
     /// From now on, exactly these nodes report settings under which they may evict locks.

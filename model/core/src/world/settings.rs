@@ -103,6 +103,8 @@ pub struct Settings {
     pub total_loss: bool,
     /// Joiners have never seen the nodes, and their roll calls reach every client whose lease is valid.
     pub roll_call: bool,
+    /// A node answers the probe in time, but not a roll call that has reached a holder.
+    pub late_roll_call: bool,
     /// Joiners track the nodes' seats. Seats distinguish the nodes, so symmetry reduction must be disabled
     /// with [`plain`](Self::plain).
     pub roster: bool,
@@ -293,6 +295,7 @@ impl Settings {
         cap: 0,
         total_loss: false,
         roll_call: false,
+        late_roll_call: false,
         roster: false,
         late_wake: false,
         takeovers: false,

@@ -150,6 +150,7 @@ fn recovery(settings: &Settings) -> impl Iterator<Item = (&'static str, String)>
         ("cap", cap > 0, format!("longest quarantine {cap}")),
         ("loss", settings.total_loss, "any number of nodes may lack their data at once".into()),
         ("joiners", settings.roll_call, "joiners know no TTL, and reach each holder with a roll call".into()),
+        ("roll call", settings.late_roll_call, "no node reports a holder in time".into()),
         ("roster", settings.roster, "membership is tracked".into()),
     ];
     all.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, value)| (name, value))

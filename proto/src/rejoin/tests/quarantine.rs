@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use super::*;
-use crate::rejoin::Availability;
+use crate::rejoin::{Availability, RollCall, Subscribers};
 
 fn quarantines(cluster: &Cluster) -> Vec<u64> {
     cluster.nodes.iter().map(|node| node.quarantine).collect()
@@ -87,9 +87,10 @@ fn wait_for_holder(holds_ms: u64, remembered: u64) -> u64 {
     let mut pump = Pump::<5>::new(cluster.settings.clone(), cluster.now);
     let mut waited = 0;
     loop {
-        if waited < holds_ms {
-            pump.rejoin.note_holder();
-        }
+        let holders = Subscribers::Counted(u64::from(waited < holds_ms));
+        let mut roll_call = RollCall::default();
+        roll_call.note(NodeId::new(0), &Response::Failed, holders);
+        pump.rejoin.note_roll_call(roll_call);
         pump.exchange(|node, command| cluster.respond(node, command));
         if !matches!(pump.step, Step::Wait(_)) {
             return waited;

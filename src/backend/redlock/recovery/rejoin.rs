@@ -10,14 +10,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::Instrument;
 
 use super::newcomers::Newcomers;
-use super::roll_call::{RollCall, call_roll};
+use super::roll_call::{call_roll, recount};
 use crate::backend::redlock::nodes::{Cluster, JoinOptions};
 use crate::lease::report::NodeError;
 use crate::proto::connection::servers::Departures;
 use crate::proto::primitives::role::Role;
 use crate::proto::rejoin::{
-    self, Availability, Command, Entry, History, JoinOutcome, Kind, Lineage, Rejoin, Response, Seen, Sequel,
-    Series, Step, Survey,
+    self, Availability, Command, Entry, History, JoinOutcome, Kind, Lineage, Rejoin, Response, RollCall,
+    Seen, Sequel, Series, Step, Subscribers, Survey,
 };
 use crate::proto::{NodeId, NodeSet, Request};
 use crate::spans;
@@ -231,11 +231,12 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
             let calls_roll = rejoin.calls_roll();
             open.push(async move {
                 if let Some(response) = response {
-                    return (id, (Ok((response, None)), Ok(0)));
+                    return (id, (Ok((response, None)), Subscribers::Counted(0)));
                 }
                 // Both share a round trip, so that the first use of the nodes takes no longer.
                 let executing = execute(cluster, id, (command, lineage), round, reconnects);
-                let calling = async { if calls_roll { call_roll(cluster, id).await } else { Ok(0) } };
+                let calling =
+                    async { if calls_roll { call_roll(cluster, id).await } else { Subscribers::Counted(0) } };
                 (id, join(executing, calling).await)
             });
         }
@@ -256,8 +257,9 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
                 self.newcomers.note(id, probe);
             }
             roll_call.note(id, &response, receivers);
-            if open.is_empty() && roll_call.may_have_holder(cluster).await {
-                rejoin.note_holder();
+            if open.is_empty() {
+                recount(cluster, &mut roll_call).await;
+                rejoin.note_roll_call(roll_call);
             }
             if let Some(history) = history {
                 rejoin.learn(id, history);

@@ -2,7 +2,7 @@
 
 use redfence_proto::NodeId;
 use redfence_proto::redlock::{Input, Reply, invariants};
-use redfence_proto::rejoin::{Command, Response};
+use redfence_proto::rejoin::{Command, Response, RollCall, Subscribers};
 
 use super::{Stepper, signer};
 use crate::world::action::JoinerAction;
@@ -168,7 +168,11 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let response = self.execute_joiner_command(at, &command);
         // Subscriptions are not modelled: every client with a valid lease counts as subscribed.
         if self.settings.roll_call && self.state.clients.iter().any(|client| client.in_validity()) {
-            self.state.joiners[index].note_holder();
+            let receivers =
+                if self.settings.late_roll_call { Subscribers::Unknown } else { Subscribers::Counted(1) };
+            let mut roll_call = RollCall::default();
+            roll_call.note(NodeId::new(at), &response, receivers);
+            self.state.joiners[index].note_roll_call(roll_call);
         }
         self.state.joiners[index].receive(self.settings, at, response);
     }

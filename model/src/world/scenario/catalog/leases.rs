@@ -451,6 +451,13 @@ fn bootstraps() -> Vec<Scenario> {
             209,
             &[holds(NoFreeQuorum)],
         ),
+        scenario(
+            "r12-late-roll-call",
+            "the flushed nodes answer a probe in time, but not its roll call: the client waits as for a holder",
+            Settings { late_roll_call: true, ..flushed },
+            209,
+            &[holds(NoFreeQuorum)],
+        ),
         caught_mutant(
             "m-no-roll-call",
             "a bootstrap ignores a connected holder",
