@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use crate::harness::{Harness, SECOND};
+use crate::world::capture::LATE_ROLL_CALL;
+use crate::world::log::LogEvent;
 
 const JOB: &str = "job";
 const TTL: Duration = Duration::from_secs(3);
@@ -25,6 +27,11 @@ fn assert_the_newcomer_waits(are_counts_late: bool) {
     harness.world.delay_roll_calls(false);
     harness.call(&holder, async move |_| drop(lease));
     harness.finish(&acquiring).expect("granted once the lease has ended");
+    let late_answers = harness
+        .world
+        .log
+        .count(|entry| matches!(&entry.event, LogEvent::Fault(text) if text == LATE_ROLL_CALL));
+    assert_eq!(late_answers > 0, are_counts_late);
     harness.assert_safe();
 }
 

@@ -8,9 +8,9 @@ use crate::{NodeId, NodeSet, Quorum};
 pub enum Subscribers {
     /// The node has counted this many.
     Counted(u64),
-    /// The answer is late or lost.
+    /// The answer is late or lost, or an error that may pass, such as `BUSY`.
     Unknown,
-    /// The node has answered with an error, such as a denial by its ACL.
+    /// The node does not run the command, as when its ACL denies it.
     Refused,
 }
 

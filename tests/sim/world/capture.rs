@@ -153,6 +153,9 @@ fn split_notifications(bytes: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (messages, rest)
 }
 
+/// The log's text for each answer to a roll call that a node keeps back.
+pub(crate) const LATE_ROLL_CALL: &str = "answers a roll call late";
+
 /// For each node: an error that replaces the reply to its next grant.
 pub(super) type GrantErrors = Arc<Mutex<BTreeMap<Host, &'static str>>>;
 
@@ -300,6 +303,9 @@ impl<S> CapturedStream<S> {
         }
         // The answer is an integer, which begins with a colon.
         let end = if delays { replies.iter().rposition(|&byte| byte == b':')? } else { replies.len() };
+        if delays {
+            self.context.log.add(self.context.node, LogEvent::Fault(LATE_ROLL_CALL.to_owned()));
+        }
         let earlier = std::mem::replace(&mut self.delayed_reply, replies[end..].to_vec());
         Some([&earlier, &replies[..end]].concat())
     }

@@ -30,7 +30,20 @@ pub(super) async fn recount(cluster: &Cluster, roll_call: &mut RollCall) {
 fn subscribers(answer: Result<u64, NodeError>) -> Subscribers {
     match answer {
         Ok(count) => Subscribers::Counted(count),
-        Err(error) if error.is_refusal() => Subscribers::Refused,
+        Err(error) if error.is_permanent() => Subscribers::Refused,
         Err(_) => Subscribers::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_that_would_recur_is_a_refusal() {
+        assert_eq!(subscribers(Err(NodeError::Denied("NOPERM".into()))), Subscribers::Refused);
+        assert_eq!(subscribers(Err(NodeError::Unsupported("unknown command".into()))), Subscribers::Refused);
+        assert_eq!(subscribers(Err(NodeError::Other("BUSY".into()))), Subscribers::Unknown);
+        assert_eq!(subscribers(Err(NodeError::NoAnswer("timed out".into()))), Subscribers::Unknown);
     }
 }
