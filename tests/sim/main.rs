@@ -84,6 +84,13 @@ fn one_seed() {
     assert_eq!(sweep::errors(&run), Vec::<String>::new(), "seed {seed}");
 }
 
+/// In this run, an operator breaks a conflict value while one of its leases is valid.
+#[test]
+fn a_break_of_a_conflict_value_ends_the_protection_of_its_owners() {
+    let (run, _) = swarm::run_with_world(&RunConfig::new(8_987, Strategy::Fenced));
+    assert_eq!(sweep::errors(&run), Vec::<String>::new());
+}
+
 /// Exports the first lock whose history violates a property, or else `counter-0`.
 fn write_trace(seed: u64, run: &swarm::Run, world: &world::World) {
     let Some(file) = env::var_os("REDFENCE_SIM_TRACE") else { return };

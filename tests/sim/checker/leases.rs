@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proto::redlock::invariants::{History, Violation};
 use redfence_proto::redlock::{Operation, Output};
-use redfence_proto::values::Ending;
 use redfence_proto::{Event, Owner, Quorum, Round};
 use redfence_testing::call::NodeCall;
 
 use super::Findings;
+use super::breaks::BreakTracker;
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World};
 
@@ -36,6 +36,7 @@ pub(super) fn check(
     let (mut revoking, mut revoked) = (BTreeMap::new(), BTreeMap::new());
     let mut tombstones: BTreeMap<(Owner, u64), BTreeSet<Host>> = BTreeMap::new();
     let quorum = Quorum::of(world.config.nodes);
+    let mut breaks = BreakTracker::default();
     let mut extensions = BTreeMap::new();
     let mut holds: BTreeMap<&str, Vec<Hold>> = BTreeMap::new();
     let mut revived: Vec<(&str, Hold)> = Vec::new();
@@ -53,10 +54,10 @@ pub(super) fn check(
         match *event {
             LogEvent::Revoking(owner) => _ = revoking.entry(owner).or_insert(at),
             LogEvent::Served(ref served) => {
-                let NodeCall::Operation(Operation::End { owner, tombstone }) = served.call else { continue };
-                if tombstone.ending == Ending::Broken {
+                for owner in breaks.observe(host, served) {
                     revoking.entry(owner).or_insert(at);
                 }
+                let NodeCall::Operation(Operation::End { owner, .. }) = served.call else { continue };
                 // `break_lock` does not report whether its round won, so that is derived from the replies.
                 if let Some(epoch) = served.epoch().filter(|_| revoking.contains_key(&owner)) {
                     let nodes = tombstones.entry((owner, epoch)).or_default();

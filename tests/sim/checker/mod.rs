@@ -7,6 +7,7 @@
 //! outcome of each release, and `coverage` records the coverage marks.
 
 mod attempts;
+mod breaks;
 mod coverage;
 pub(crate) mod history;
 mod keyspace;

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redfence_proto::redlock::{Input, Operation, Output};
-use redfence_proto::values::{Ending, TOMBSTONE_MARGIN};
+use redfence_proto::redlock::{Input, Output};
+use redfence_proto::values::TOMBSTONE_MARGIN;
 use redfence_proto::{Event, Owner, Quorum, Request, Timestamp};
 use redfence_testing::call::NodeCall;
 
 use super::Findings;
+use super::breaks::BreakTracker;
 use super::keyspace::Keyspace;
 use super::leases::Revocations;
 use super::nodes::NodeChecker;
@@ -33,6 +34,7 @@ pub(super) struct ProtectionChecker<'a> {
     runs: BTreeMap<u64, (bool, BTreeMap<Owner, u64>)>,
     /// Owners whose release or break has begun.
     ended: BTreeSet<Owner>,
+    breaks: BreakTracker,
 }
 
 impl<'a> ProtectionChecker<'a> {
@@ -45,6 +47,7 @@ impl<'a> ProtectionChecker<'a> {
             valid: BTreeMap::new(),
             runs: BTreeMap::new(),
             ended: BTreeSet::new(),
+            breaks: BreakTracker::default(),
         }
     }
 
@@ -70,11 +73,6 @@ impl<'a> ProtectionChecker<'a> {
             }
             LogEvent::Revoked(_) => self.check_tombstones(entry.at, nodes, findings),
             LogEvent::Served(ref served) if served.reply.is_none() => match served.call {
-                NodeCall::Operation(Operation::End { owner, tombstone })
-                    if tombstone.ending == Ending::Broken =>
-                {
-                    self.ended.insert(owner);
-                }
                 NodeCall::Join(Request::Claim { epoch }) => {
                     self.valid.retain(|owner, until| *until > entry.at && !self.ended.contains(owner));
                     self.runs.entry(epoch).or_insert_with(|| (false, self.valid.clone()));
@@ -89,7 +87,7 @@ impl<'a> ProtectionChecker<'a> {
                     self.valid.keys().for_each(|owner| self.check_keys(entry.at, *owner, nodes, findings));
                     self.check_tombstones(entry.at, nodes, findings);
                 }
-                _ => {}
+                _ => self.ended.extend(self.breaks.observe(entry.host, served)),
             },
             _ => {}
         }

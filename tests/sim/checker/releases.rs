@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use redfence_proto::redlock::{Input, Operation, Output, ReleaseOutcome};
-use redfence_proto::values::Ending;
 use redfence_proto::{Event, Owner, Request, Timestamp};
 use redfence_testing::call::NodeCall;
 use redfence_testing::resp::Frame;
 
 use super::Findings;
+use super::breaks::BreakTracker;
 use crate::world::Host;
 use crate::world::capture::ServedRequest;
 use crate::world::log::{LogEntry, LogEvent};
@@ -21,6 +21,7 @@ pub(super) struct ReleaseChecker {
     /// The true times of the latest step of a join that changes a node, and of the latest step of a bootstrap.
     last_join: u64,
     last_bootstrap: u64,
+    breaks: BreakTracker,
 }
 
 #[derive(Default)]
@@ -66,7 +67,7 @@ impl ReleaseChecker {
             LogEvent::LossReported { owner, started_at } => {
                 self.judge_loss(entry, (*owner, Releaser::Portable), *started_at, findings);
             }
-            LogEvent::Served(served) => self.observe_request(entry.at, served),
+            LogEvent::Served(served) => self.observe_request(entry, served),
             _ => {}
         }
     }
@@ -91,13 +92,11 @@ impl ReleaseChecker {
         }
     }
 
-    fn observe_request(&mut self, at: u64, served: &ServedRequest) {
+    fn observe_request(&mut self, &LogEntry { at, host, .. }: &LogEntry, served: &ServedRequest) {
+        for owner in self.breaks.observe(host, served) {
+            self.lease(owner).is_broken = true;
+        }
         match served.call {
-            NodeCall::Operation(Operation::End { owner, tombstone })
-                if tombstone.ending == Ending::Broken =>
-            {
-                self.lease(owner).is_broken = true;
-            }
             NodeCall::Operation(Operation::Renew { owner, .. }) => {
                 let meets_tombstone =
                     matches!(&served.reply, Some(Frame::Array(parts)) if parts[..] == [Frame::Int(-2)]);
