@@ -308,3 +308,24 @@ fn errors_are_returned_instead_of_waited_out() {
     let unknown = harness.call(&client, async |caller| caller.locks.election(LOCK_NAME).leader().await);
     assert_matches!(unknown, Err(AcquireError::NoQuorum { .. }));
 }
+
+/// Node 2 answers only after the others have answered, restarted and rejoined, so their answers look like those of
+/// replaced servers.
+#[test]
+fn a_read_that_spans_a_rolling_restart_may_be_retried() {
+    let mut harness = Harness::new(3, 2);
+    let observer = harness.client(|builder| builder.node_timeout(SECOND * 20).auto_join(false));
+    let operator = harness.client(|builder| builder);
+    harness.warm_up(&operator, TTL);
+    harness.warm_up(&observer, TTL);
+    harness.world.hold(observer.host, Host::Node(2));
+    let reading = observer.start(async |caller| caller.locks.election(LOCK_NAME).leader().await);
+    harness.run_for(ROUND_TRIP * 10);
+    for node in 0..2 {
+        harness.restart_empty(node);
+        harness.finish(&Harness::join(&operator, |_| {}));
+    }
+    harness.world.repair(observer.host, Host::Node(2));
+    let error = harness.finish(&reading).expect_err("two answers are out of date");
+    assert!(error.to_string().contains("replaced") && error.is_retryable(), "{error}");
+}

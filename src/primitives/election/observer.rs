@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 
 use super::Election;
 use crate::lease::error::AcquireError;
-use crate::lease::report::{NodeAnswer, NodeReport, Report};
+use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::lock::{LockState, Overview};
 use crate::proto::primitives::leadership::{Change, Observer, Reading};
 use crate::proto::{FencingToken, Timestamp};
@@ -155,7 +155,9 @@ async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, Acquir
         });
         return Ok(leader.map(|leader| (leader, start + lock.remaining.unwrap_or_default())));
     }
-    let refusals = inspection.count(|answer| answer.as_ref().is_err_and(|error| error.is_permanent()));
+    // A node also looks replaced if it has restarted and rejoined while the read waited for another.
+    let is_refusal = |error: &NodeError| error.is_permanent() && *error != NodeError::Replaced;
+    let refusals = inspection.count(|answer| answer.as_ref().is_err_and(is_refusal));
     let failures = inspection.into_iter().filter_map(|NodeReport { node, address, answer }| {
         Some(NodeReport { node, address, answer: NodeAnswer::Failed(answer.err()?) })
     });
