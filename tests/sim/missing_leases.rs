@@ -131,6 +131,27 @@ fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
     assert_eq!([0, 1, 2].map(|node| harness.world.key(node, JOB)), [None; 3]);
 }
 
+/// The lease rests on nodes 0 and 1, and node 2 keeps the key of an attempt that failed.
+#[test]
+fn the_release_of_a_lease_that_a_conflict_value_protects_reports_no_loss() {
+    let mut harness = Harness::new(3, 2);
+    let [holder, rival] = [(); 2].map(|()| harness.client(|builder| builder.ttl(TTL * 100)));
+    harness.warm_up(&holder, TTL);
+    harness.warm_up(&rival, TTL);
+    (0..2).for_each(|node| harness.world.refuse(rival.host, node, true));
+    rival.start(async |caller| _ = caller.locks.try_acquire(JOB).await);
+    harness.until("node 2 has the rival's key", |world| world.key(2, JOB).is_some());
+    harness.world.crash(rival.host);
+    let guard = harness.call(&holder, async |caller| caller.locks.try_acquire(JOB).await).expect("a quorum");
+    harness.restart_empty(0);
+    harness.finish(&Harness::join(&holder, |_| {}));
+    assert_matches!(harness.world.key(0, JOB), Some((Owner::CONFLICT, _)));
+    let outcome = harness.call(&holder, async move |_| guard.release().await.outcome);
+    assert_eq!(outcome, ReleaseOutcome::Released);
+    assert_matches!(harness.world.key(0, JOB), Some((Owner::CONFLICT, _)), "the rival's key stays");
+    harness.assert_safe();
+}
+
 #[test]
 fn a_non_voting_node_does_not_make_a_release_report_that_the_lock_was_not_held() {
     let mut harness = Harness::new(3, 1);

@@ -64,17 +64,19 @@ impl Owners {
         })
     }
 
-    /// Removes an owner that releases a key with this `value`. If it was the last owner, it also becomes the
-    /// key's value, so that the release then deletes the key.
-    pub fn release(&mut self, owner: Owner, value: &mut Owner) {
-        if *value != Owner::CONFLICT {
-            return;
+    /// Removes an owner that releases a key with this `value`. A listed owner becomes the value, so that the
+    /// release finds a key of its own (`R31`). Returns whether the key must then be put back for other owners.
+    #[must_use]
+    pub fn release(&mut self, owner: Owner, value: &mut Owner) -> bool {
+        if *value != Owner::CONFLICT || !self.0.remove(&owner) {
+            return false;
         }
-        let was_listed = self.0.remove(&owner);
-        if was_listed && self.0.is_empty() {
-            *value = owner;
+        *value = owner;
+        if self.0.is_empty() {
             *self = Self::default();
+            return false;
         }
+        true
     }
 
     /// The value of a key that protects these owners.

@@ -43,12 +43,18 @@ impl Server {
 
     /// Executes one operation on the lock.
     pub fn apply(&mut self, operation: Operation, mutants: Mutants) -> Result<Reply, Obstacle> {
+        let key = self.node.state.lock;
+        let mut key_stays = false;
         if let Operation::Release { owner } | Operation::End { owner, .. } = operation
             && let Some((value, _)) = &mut self.node.state.lock
         {
-            self.conflict.release(owner, value);
+            key_stays = self.conflict.release(owner, value);
         }
-        apply(&mut self.node, operation, mutants)
+        let reply = apply(&mut self.node, operation, mutants);
+        if key_stays {
+            self.node.state.lock = key;
+        }
+        reply
     }
 
     /// Executes a command. A page has at most `page` keys.

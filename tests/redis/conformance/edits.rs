@@ -167,6 +167,8 @@ fn conflicts() -> Vec<Vec<Call>> {
         vec![write("res", &[conflict], 1_170_000)],
         vec![write("res", &[a, conflict, conflict], 1_170_000)],
         vec![write("res", &[b], 1_170_000)],
+        // This waiter gets no turn until the last owner has released the key.
+        vec![Call::command("ZADD redfence:waiters:res 1 waiter")],
     ];
     let start = [on_record(Script::Join, "claim 1"), write("res", &[a, b, conflict], 570_000)];
     let end = [

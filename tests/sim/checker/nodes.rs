@@ -220,10 +220,12 @@ impl NodeModel {
         let (data, now) = (&mut self.data, served.millis);
         let mut key = data.keys.get(&served.lock_name).copied();
         let operation = served.call.operation();
+        let mut shared_key = None;
         if let Some(Operation::Release { owner } | Operation::End { owner, .. }) = operation
             && let (Some(key), Some(owners)) = (&mut key, data.conflicts.get_mut(&served.lock_name))
         {
-            owners.release(owner, &mut key.owner);
+            let original = *key;
+            shared_key = owners.release(owner, &mut key.owner).then_some(original);
         }
         let before = NodeState {
             record: data.record,
@@ -276,6 +278,7 @@ impl NodeModel {
         } else {
             data.keys.remove(&served.lock_name);
         }
+        data.keys.extend(shared_key.map(|key| (served.lock_name.clone(), key)));
         Ok(NodeStep { exchange, before, after, had_tombstone, was_quarantined })
     }
 

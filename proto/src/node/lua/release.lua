@@ -1,5 +1,6 @@
 -- Deletes the owner's key, and publishes the release to waiters.
--- KEYS: lock. ARGV: owner, channel, message. Returns 1 if the key was deleted, else 0.
+-- KEYS: lock. ARGV: owner, channel, message. Returns 1 if the key protected this owner, else 0.
+-- A second result is true if the key stays for other owners.
 local holder = redis.call('GET', KEYS[1])
 if holder ~= ARGV[1] then
   -- A conflict value is deleted by the last of its owners. copy.lua describes their list.
@@ -7,10 +8,10 @@ if holder ~= ARGV[1] then
   local CONFLICTS, record = 'redfence:conflicts:{redfence:node}', redis.pcall('HMGET', 'redfence:node', 'conflicts', 'progress')
   local owners = record[1] == (record[2] or '0') and redis.call('HMGET', CONFLICTS, KEYS[1])[1]
   if not owners then return 0 end
-  owners = string.gsub(owners, '%x+ ', {[ARGV[1] .. ' '] = ''})
+  local others = string.gsub(owners, '%x+ ', {[ARGV[1] .. ' '] = ''})
   redis.call('HDEL', CONFLICTS, '')                         -- a deletion lets a server go on when it is out of memory
-  redis.call('HSET', CONFLICTS, KEYS[1], owners)
-  if owners ~= '' then return 0 end
+  redis.call('HSET', CONFLICTS, KEYS[1], others)
+  if others ~= '' then return others == owners and 0 or 1, true end
   redis.call('HDEL', CONFLICTS, KEYS[1])
 end
 redis.call('DEL', KEYS[1])

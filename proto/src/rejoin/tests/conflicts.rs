@@ -32,6 +32,15 @@ fn r21_only_the_last_release_removes_a_conflict_that_has_spread() {
 }
 
 #[test]
+fn r31_each_owner_of_a_conflict_finds_its_key_once() {
+    let mut cluster = with_two_owners();
+    cluster.run();
+    let releases = [Owner::from_bits(0xC), A, A, B];
+    let replies = releases.map(|owner| cluster.perform(2, Operation::Release { owner }));
+    assert_eq!(replies, [Reply::NotMine, Reply::Released, Reply::NotMine, Reply::Released]);
+}
+
+#[test]
 fn a_conflict_without_a_list_is_copied_without_one() {
     let mut cluster = with_two_owners();
     cluster.nodes[1].state.lock = Some((Owner::CONFLICT, 700));
