@@ -312,7 +312,7 @@ fn errors_are_returned_instead_of_waited_out() {
 /// Node 2 answers only after the others have answered, restarted and rejoined, so their answers look like those of
 /// replaced servers.
 #[test]
-fn a_read_that_spans_a_rolling_restart_may_be_retried() {
+fn a_read_that_spans_a_rolling_restart_is_repeated() {
     let mut harness = Harness::new(3, 2);
     let observer = harness.client(|builder| builder.node_timeout(SECOND * 20).auto_join(false));
     let operator = harness.client(|builder| builder);
@@ -326,6 +326,5 @@ fn a_read_that_spans_a_rolling_restart_may_be_retried() {
         harness.finish(&Harness::join(&operator, |_| {}));
     }
     harness.world.repair(observer.host, Host::Node(2));
-    let error = harness.finish(&reading).expect_err("two answers are out of date");
-    assert!(error.to_string().contains("replaced") && error.is_retryable(), "{error}");
+    assert_matches!(harness.finish(&reading), Ok(None));
 }

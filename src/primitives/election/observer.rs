@@ -136,10 +136,21 @@ impl LeaderWatch {
     }
 }
 
-/// Reads the leader, and when its lock expires. Only a holder with a label counts. A holder writes its label
-/// after it has learned of its grant, so this excludes a failed attempt, and a dead candidate at the head of
-/// a queue.
+/// Reads the leader, and when its lock expires. A node looks replaced if it has restarted and rejoined while the
+/// read waited for another, so an error that blames such a node is returned only if a second read has it too.
 async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
+    let is_replaced = |answer: &NodeAnswer| *answer == NodeAnswer::Failed(NodeError::Replaced);
+    match read_once(election).await {
+        Err(AcquireError::Unusable { report, .. }) if report.count(is_replaced) > 0 => {
+            Box::pin(read_once(election)).await
+        }
+        result => result,
+    }
+}
+
+/// Only a holder with a label counts. A holder writes its label after it has learned of its grant, so this
+/// excludes a failed attempt, and a dead candidate at the head of a queue.
+async fn read_once(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
     election.check()?;
     let Election { locks, name, .. } = election;
     let start = locks.clock().now();
@@ -155,9 +166,7 @@ async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, Acquir
         });
         return Ok(leader.map(|leader| (leader, start + lock.remaining.unwrap_or_default())));
     }
-    // A node also looks replaced if it has restarted and rejoined while the read waited for another.
-    let is_refusal = |error: &NodeError| error.is_permanent() && *error != NodeError::Replaced;
-    let refusals = inspection.count(|answer| answer.as_ref().is_err_and(is_refusal));
+    let refusals = inspection.count(|answer| answer.as_ref().is_err_and(|error| error.is_permanent()));
     let failures = inspection.into_iter().filter_map(|NodeReport { node, address, answer }| {
         Some(NodeReport { node, address, answer: NodeAnswer::Failed(answer.err()?) })
     });
