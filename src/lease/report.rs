@@ -167,7 +167,7 @@ pub enum NodeAnswer {
     Empty,
     /// The node extended the key.
     Extended,
-    /// The node deleted the key.
+    /// The node deleted the key, or keeps it only for another possible owner.
     Released,
     /// The request failed at this node.
     Failed(NodeError),

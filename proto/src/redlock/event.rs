@@ -115,7 +115,7 @@ pub enum LostReason {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum ReleaseOutcome {
-    /// A quorum of nodes deleted this owner's key.
+    /// A quorum of nodes released this owner's key.
     Released,
     /// The lease had ended before the release: too many nodes did not have this owner's key.
     NotHeld,

@@ -122,11 +122,11 @@ pub enum Reply {
     },
     /// The owner has the key, with at least the requested TTL.
     Extended,
-    /// The owner's key was deleted.
+    /// The owner's key was deleted, or the owner was removed from those of a conflict value.
     Released,
-    /// The node has written the owner's tombstone, and deleted the owner's key if it had one.
+    /// The node has written the owner's tombstone, and released the owner's key if it had one.
     Ended {
-        /// The remaining TTL of the deleted key, in milliseconds.
+        /// The remaining TTL of the released key, in milliseconds.
         remaining_ttl: Option<u64>,
         /// The node's epoch, unless it is non-voting.
         epoch: Option<u64>,

@@ -204,7 +204,10 @@ impl<'r> TokenRules<'r> {
                 // Let any owner release a conflict value. The exclusion rules check which owners it
                 // stands for.
                 self.check_key_owner(n, owner).or_else(|_| self.check_key_owner(n, Owner::CONFLICT))?;
-                self.step("end", &[("N", n)])?;
+                // That value stays until its last owner has released it.
+                if !matches!(after.lock, Some((Owner::CONFLICT, _))) {
+                    self.step("end", &[("N", n)])?;
+                }
             }
             _ => {}
         }
