@@ -204,7 +204,7 @@ fn copied_attempts() -> Vec<Entry> {
     vec![
         long(("progress-failed-attempt", "a failed attempt removes the copy of its key"), one)
             .with_states(324_536),
-        entry(("progress-conflict", "a conflict value ends with its last owner"), two).with_states(21_898),
+        entry(("progress-conflict", "a conflict value ends with its last owner"), two).with_states(29_815),
         mutant(
             ("m-refusal-settles", "a failed attempt leaves the copy of its key, which the next join spreads"),
             (one, Mutant::RefusalSettles),
