@@ -240,7 +240,16 @@ impl DistributedLock {
         self.list_from(ListFrom::Index).await
     }
 
+    /// Asks twice before it reports a node as replaced, for the same reason as an inspection.
     async fn list_from(&self, source: ListFrom) -> Listing {
+        let listing = self.list_once(source).await;
+        if listing.failed.count(|error| *error == NodeError::Replaced) == 0 {
+            return listing;
+        }
+        self.list_once(source).await
+    }
+
+    async fn list_once(&self, source: ListFrom) -> Listing {
         let backend = &self.inner.backend;
         let (survey, (node_locks, unfinished)) =
             futures_util::future::join(backend.survey_votes(), backend.list(source)).await;

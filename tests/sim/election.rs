@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
+use redfence::lock::report::NodeError;
 use redfence::lock::{Mode, Overview};
 use redfence::primitives::{Leader, Term};
 use redfence::{AcquireError, ConfigError, FencingToken};
@@ -320,6 +321,8 @@ fn a_read_that_spans_a_rolling_restart_is_repeated() {
     harness.warm_up(&observer, TTL);
     harness.world.hold(observer.host, Host::Node(2));
     let reading = observer.start(async |caller| caller.locks.election(LOCK_NAME).leader().await);
+    let inspecting = observer.start(async |caller| caller.locks.inspect(LOCK_NAME).await);
+    let listing = observer.start(async |caller| caller.locks.list().await);
     harness.run_for(ROUND_TRIP * 10);
     for node in 0..2 {
         harness.restart_empty(node);
@@ -327,4 +330,8 @@ fn a_read_that_spans_a_rolling_restart_is_repeated() {
     }
     harness.world.repair(observer.host, Host::Node(2));
     assert_matches!(harness.finish(&reading), Ok(None));
+    let inspection = harness.finish(&inspecting).expect("the name is valid");
+    let replaced_in_inspection = inspection.count(|answer| *answer == Err(NodeError::Replaced));
+    let replaced_in_listing = harness.finish(&listing).failed.count(|error| *error == NodeError::Replaced);
+    assert_eq!((replaced_in_inspection, replaced_in_listing), (0, 0));
 }

@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 
 use super::Election;
 use crate::lease::error::AcquireError;
-use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
+use crate::lease::report::{NodeAnswer, NodeReport, Report};
 use crate::lock::{LockState, Overview};
 use crate::proto::primitives::leadership::{Change, Observer, Reading};
 use crate::proto::{FencingToken, Timestamp};
@@ -136,21 +136,10 @@ impl LeaderWatch {
     }
 }
 
-/// Reads the leader, and when its lock expires. A node looks replaced if it has restarted and rejoined while the
-/// read waited for another, so an error that blames such a node is returned only if a second read has it too.
+/// Reads the leader, and when its lock expires. Only a holder with a label counts. A holder writes its label
+/// after it has learned of its grant, so this excludes a failed attempt, and a dead candidate at the head of
+/// a queue.
 async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
-    let is_replaced = |answer: &NodeAnswer| *answer == NodeAnswer::Failed(NodeError::Replaced);
-    match read_once(election).await {
-        Err(AcquireError::Unusable { report, .. }) if report.count(is_replaced) > 0 => {
-            Box::pin(read_once(election)).await
-        }
-        result => result,
-    }
-}
-
-/// Only a holder with a label counts. A holder writes its label after it has learned of its grant, so this
-/// excludes a failed attempt, and a dead candidate at the head of a queue.
-async fn read_once(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
     election.check()?;
     let Election { locks, name, .. } = election;
     let start = locks.clock().now();

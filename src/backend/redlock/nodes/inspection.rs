@@ -35,7 +35,22 @@ impl Cluster {
     }
 
     /// Asks every node what it knows of a lock.
+    ///
+    /// A node also looks replaced if it has restarted and rejoined while the request waited for another node, so
+    /// the nodes are asked once more before one is reported as replaced.
     pub(crate) async fn inspect(
+        &self,
+        lock_name: &str,
+        check: WriteCheck,
+    ) -> Report<Result<Inspection, NodeError>> {
+        let report = self.inspect_once(lock_name, check).await;
+        if report.count(|answer| *answer == Err(NodeError::Replaced)) == 0 {
+            return report;
+        }
+        self.inspect_once(lock_name, check).await
+    }
+
+    async fn inspect_once(
         &self,
         lock_name: &str,
         check: WriteCheck,
