@@ -104,9 +104,9 @@ fn a_non_voting_node_does_not_make_a_search_by_owner_value_report_a_loss() {
     assert_eq!(absent(&mut harness, "another"), 2);
 }
 
-#[test]
-fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
-    let mut harness = Harness::new(3, 1);
+/// Every node gets a conflict value, and both of its owners release. Returns the values that the nodes then have.
+fn release_both_owners_of_a_conflict(mutants: Mutants) -> [Option<Owner>; 3] {
+    let mut harness = Harness::mutated(3, 1, mutants);
     let client = harness.client(|builder| builder);
     let ttl = SECOND * 3_600;
     let hold = |harness: &mut Harness| {
@@ -128,7 +128,19 @@ fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
         assert!((0..3).all(|node| harness.world.key(node, JOB).is_some_and(|key| key.0 == Owner::CONFLICT)));
         harness.call(&client, async move |caller| caller.release_owner(lease).await);
     }
-    assert_eq!([0, 1, 2].map(|node| harness.world.key(node, JOB)), [None; 3]);
+    [0, 1, 2].map(|node| harness.world.key(node, JOB).map(|(owner, _)| owner))
+}
+
+#[test]
+fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
+    assert_eq!(release_both_owners_of_a_conflict(Mutants::NONE), [None; 3]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
+fn a_conflict_that_outlives_its_owners_finds_the_mutants_of_its_list() {
+    let mutants = Mutants::named("conflict-without-owners").expect("a mutant");
+    assert_eq!(release_both_owners_of_a_conflict(mutants), [Some(Owner::CONFLICT); 3]);
 }
 
 /// The lease rests on nodes 0 and 1, and node 2 keeps the key of an attempt that failed.

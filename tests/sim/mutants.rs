@@ -48,7 +48,6 @@ fn progress_runs_find_mutants() {
         ("lost-vote-is-restart", "are holders at the same time"),
         ("server-counts-twice", "although it was revoked"),
         ("resend-ignored", "is not granted"),
-        ("conflict-without-owners", "is not granted"),
         ("no-catch-up", "epochs still change"),
         ("release-ignores-epoch", "is not granted"),
         ("late-entry-stays", "has had waiters for"),
