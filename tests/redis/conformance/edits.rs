@@ -173,6 +173,8 @@ fn conflicts() -> Vec<Vec<Call>> {
     let start = [on_record(Script::Join, "claim 1"), write("res", &[a, b, conflict], 570_000)];
     let end = [
         release(a),
+        // The last release empties the wait list, so the contents at the end would hide an early turn.
+        Call::command("ZRANGE redfence:waiters:res 0 -1"),
         on_record(Script::Copy, "review 1 9 _"),
         on_record(Script::Join, "admit 1 4 1 3 900000 checked _"),
         on_record(Script::Copy, "read 1 9 _"),
